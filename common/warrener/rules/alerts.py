@@ -58,7 +58,7 @@ class AlertKind(StrEnum):
     HOST_SET_ASIDE = "host-set-aside"  # a host gets no more work because of its failures; over: it gets work again
     SITE_TORN = "site-torn"  # hosts that name one site do not share its folder; over: they do
     MESSAGE_PARKED = "message-parked"  # a message was parked; over: it was replayed or dropped
-    ROW_ASIDE = "row-aside"  # the database has a row that no scheduler can work with; over: never by itself
+    ROW_ASIDE = "row-aside"  # a scheduler cannot work with a row, or a large run; over: never by itself
     BACKLOG = "backlog"  # more waits than should; over: half of that or less
     WORKERS_TROUBLE = "workers-trouble"  # workers cannot be started or stopped as wanted; over: they can
     BROKER_TROUBLE = "broker-trouble"  # over: it is back
@@ -94,7 +94,7 @@ RULES: Mapping[str, Rule] = MappingProxyType(
         AlertKind.HOST_SET_ASIDE: Rule(_W, "host set aside", "hosts set aside", "getting work again"),
         AlertKind.SITE_TORN: Rule(_E, "site is several folders", "sites are several folders", "one folder again"),
         AlertKind.MESSAGE_PARKED: Rule(_W, "message parked", "messages parked", "taken care of"),
-        AlertKind.ROW_ASIDE: Rule(_E, "damaged row", "damaged rows", "over"),
+        AlertKind.ROW_ASIDE: Rule(_E, "row left aside", "rows left aside", "over"),
         AlertKind.BACKLOG: Rule(_W, "backlog", "backlogs", "worked off"),
         AlertKind.WORKERS_TROUBLE: Rule(_E, "trouble with workers", "troubles with workers", "over"),
         AlertKind.BROKER_TROUBLE: Rule(_C, "trouble with the broker", "troubles with the broker", "over"),

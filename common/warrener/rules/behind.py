@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 
 
-def reach(begin: Iterable[int], behind: Callable[[int], Iterable[int]]) -> set[int]:
+def all_behind(begin: Iterable[int], behind: Callable[[int], Iterable[int]]) -> set[int]:
     """Return these tasks and all that can be reached from them; `behind` tells what follows one directly."""
     found, left = set[int](), list(begin)
     while left:
@@ -14,3 +14,12 @@ def reach(begin: Iterable[int], behind: Callable[[int], Iterable[int]]) -> set[i
             found.add(n)
             left.extend(behind(n))
     return found
+
+
+def successors_of(needs: Sequence[Sequence[int]]) -> list[list[int]]:
+    """Turn the needs of each task, by number, into its successors."""
+    successors: list[list[int]] = [[] for _ in needs]
+    for n, own in enumerate(needs):
+        for need in own:
+            successors[need].append(n)
+    return successors

@@ -58,6 +58,15 @@ def read_duration(value: Any) -> timedelta:
     return timedelta(seconds=seconds)
 
 
+def duration_text(seconds: float) -> str:
+    """Write a duration as people do: `1h30m`."""
+    words, left = [], seconds
+    for unit, length_s in (("d", 86_400), ("h", 3_600), ("m", 60)):
+        number, left = divmod(left, length_s)
+        words += [f"{number:.0f}{unit}"] if number else []
+    return "".join([*words, *([f"{left:g}s"] if left or not words else [])])
+
+
 def _seconds_of(text: str) -> float:
     squeezed = text.strip().replace(" ", "")
     if re.fullmatch(_NUMBER, squeezed):  # environment variables have only texts
@@ -271,6 +280,8 @@ class Retry(BaseModel):
     grow: Grow | None = None
     change: Change = Field(default={}, max_length=_MOST_NAMED)
     """By cause, parameters that the tries after it have instead of the run's."""
+    child: Literal["resume", "fresh"] = "resume"
+    """Whether the run that works for the task goes on with what failed there, or another one begins."""
 
     @model_validator(mode="before")
     @classmethod

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from warrener.rules.reach import reach
+from warrener.rules.behind import all_behind
 
 
 def test_each_task_is_reached_once_also_in_a_circle() -> None:
@@ -13,6 +13,6 @@ def test_each_task_is_reached_once_also_in_a_circle() -> None:
         asked.append(n)
         return edges[n]
 
-    assert reach([2], behind) == {1, 2, 3, 4}
+    assert all_behind([2], behind) == {1, 2, 3, 4}
     assert sorted(asked) == [1, 2, 3, 4]
-    assert reach([], behind) == set()
+    assert all_behind([], behind) == set()

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from warrener.gossip import Change, Member, Status
-from warrener.rules.membership import MemberNews, Membership, Notice, after
+from warrener.rules.fleet.membership import MemberNews, Membership, Notice, after
 
 members = st.builds(
     Member,

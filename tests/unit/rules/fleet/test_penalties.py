@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.rules.penalties import FIRST, LAPSE, LONGEST, Penalty, clear, slots_left, strike
+from warrener.rules.fleet.penalties import FIRST, LAPSE, LONGEST, Penalty, clear, slots_left, strike
 
 START = datetime(2026, 3, 1, tzinfo=UTC)
 SECOND = timedelta(seconds=1)

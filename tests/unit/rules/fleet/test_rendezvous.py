@@ -8,7 +8,7 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.rules.rendezvous import shards_of
+from warrener.rules.fleet.rendezvous import shards_of
 
 NAMES = st.sets(st.from_regex(r"[a-z][a-z0-9-]{0,8}", fullmatch=True), min_size=1, max_size=12)
 SHARDS = st.sampled_from([1, 2, 7, 64, 100])

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.rules.slot_shifts import Bounds, Want, divide, first_division, wrong_bounds
+from warrener.rules.fleet.slot_shifts import Bounds, Want, divide, first_division, wrong_bounds
 
 LANES = {"env": Bounds(), "stage": Bounds(), "job": Bounds()}
 NAMES = ["env", "stage", "job", "call.app"]

@@ -14,8 +14,8 @@ from warrener.gossips.static import MAX_TAGS_BYTES
 from warrener.ids import new_boot_id
 from warrener.kinds import WITHOUT_WORKERS, Kind
 from warrener.messages.heartbeats import Attributes
-from warrener.rules import tags
-from warrener.rules.tags import WorkerTag
+from warrener.rules.fleet import tags
+from warrener.rules.fleet.tags import WorkerTag
 
 BOOT = new_boot_id(datetime(2026, 11, 21, tzinfo=UTC), Random(1))
 TAG = WorkerTag(Kind.JOB, "up", BOOT, 3, 4, site="local", load=0.5, digest=Attributes(cores=2).digest)
