@@ -1012,6 +1012,13 @@ components:
           - type: 'null'
           default: null
           title: Heard
+        proof:
+          anyOf:
+          - pattern: ^[0-9a-f]{32}$
+            type: string
+          - type: 'null'
+          default: null
+          title: Proof
       required:
       - boot
       - kind
@@ -1757,6 +1764,40 @@ components:
           maxLength: 1000
           title: Message
           type: string
+        cause:
+          anyOf:
+          - maxLength: 255
+            type: string
+          - type: 'null'
+          default: null
+          title: Cause
+        exit_code:
+          anyOf:
+          - maximum: 2147483647
+            minimum: -2147483647
+            type: integer
+          - type: 'null'
+          default: null
+          title: Exit Code
+        parent:
+          anyOf:
+          - pattern: ^[0-9a-hjkmnp-tv-z]{16}$
+            type: string
+          - type: 'null'
+          default: null
+          title: Parent
+        parent_n:
+          anyOf:
+          - maximum: 2147483647
+            minimum: 0
+            type: integer
+          - type: 'null'
+          default: null
+          title: Parent N
+        paused:
+          default: false
+          title: Paused
+          type: boolean
         used:
           anyOf:
           - $ref: '#/components/schemas/Used'
@@ -1778,7 +1819,7 @@ components:
       description: 'Events of runs or tasks, by the routing keys `runs` and `tasks`.
 
 
-        One may come twice, or after a later one: a final state stands.'
+        One may come twice, or after a later one: the latest `at` stands. A retry, rerun or skip opens an end again.'
       properties:
         to:
           default: ''
@@ -2008,6 +2049,21 @@ components:
           default: false
           title: Isolates
           type: boolean
+        outlives:
+          default: false
+          title: Outlives
+          type: boolean
+        unproved:
+          default: false
+          title: Unproved
+          type: boolean
+        beside:
+          items:
+            maxLength: 255
+            type: string
+          maxItems: 100
+          title: Beside
+          type: array
         lost:
           items:
             $ref: '#/components/schemas/LostLane'
@@ -2912,7 +2968,6 @@ components:
           type: string
         params:
           additionalProperties: true
-          default: {}
           title: Params
           type: object
         priority:
@@ -2931,7 +2986,6 @@ components:
           default: null
           title: Logical Time
         tags:
-          default: []
           items:
             pattern: ^[^\x00-\x20\x7f,]{1,64}$
             type: string

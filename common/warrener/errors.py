@@ -18,7 +18,7 @@
     │   ├── StoreUnavailable
     │   ├── GossipUnavailable
     │   └── GatewayUnavailable
-    ├── Fenced                   somebody else owns the shard by now: stop at once, write nothing
+    ├── Fenced                   somebody else owns the shard, or keeps the jobs, by now: stop at once, write nothing
     ├── Undone                   what a change was built on could not be written; nothing of it was written either
     ├── IllegalMove              a move that the table of states does not have; nothing was changed
     └── TaskFailed               the work itself failed; carries the cause that retry rules look at
@@ -123,7 +123,7 @@ class GatewayUnavailable(Unavailable):
 
 
 class Fenced(WarrenerError):
-    """A write carried an epoch that is no longer the shard's; nothing was written."""
+    """A write carried an epoch of a shard, or a token of a keeper, that is no longer the newest; it had no effect."""
 
 
 class Undone(WarrenerError):

@@ -72,6 +72,10 @@ class AttemptRef(NamedTuple):
         return f"{self.run}/{self.n}/{self.attempt}"
 
 
+NO_ATTEMPT = AttemptRef(RunId("0" * 16), 0, 1)
+"""Its token proves a life of a worker that has not been granted any."""
+
+
 def new_run_id(now: datetime, shard: int, rng: Random) -> RunId:
     """Make an id for a run of this shard."""
     milliseconds = int(now.timestamp() * 1000)

@@ -1,23 +1,36 @@
 """Lanes: the queues of orders. Workers share those of their kind, or of their apps, and each has one of its own.
 
-`job`, `stage` and `env` are lanes of kinds, `call.plots` is that of the app `plots`, `worker.w1` that of one worker.
+`job`, `stage` and `env` are lanes of kinds. `job.hpc` is the lane of jobs for the target `hpc`, `call.plots` that of
+the app `plots`, and `worker.w1` that of one worker.
+
+Ready tasks with the same limits stand in a line of their own: `licence@job` has the jobs with the limit `licence`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import lru_cache
 from typing import NewType
 
-from warrener.kinds import Kind
+from warrener.kinds import SITE_BOUND, Kind
 
 Lane = NewType("Lane", str)
 
+HERE = "here"
+"""The name of the target of jobs that name none."""
+
 _APP, _WORKER = "call.", "worker."
+BOUND = frozenset(Lane(kind.value) for kind in SITE_BOUND)
+"""The lanes whose tasks of one run must share a file system. A target that a job names has files of its own."""
 
 
 def of_kind(kind: Kind, apps: Iterable[str] = ()) -> tuple[Lane, ...]:
-    """Return the lanes that a worker of a kind shares with others; one of calls has a lane for each app."""
-    return tuple(dict.fromkeys(map(of_app, apps))) if kind is Kind.CALL else (Lane(kind.value),)
+    """Return the lanes that a worker of a kind shares with others.
+
+    One of calls has a lane for each app, and one of jobs may have one for each target that jobs name.
+    """
+    named = tuple(dict.fromkeys(Lane(f"{kind}.{app}") for app in apps))
+    return named if named or kind is Kind.CALL else (Lane(kind.value),)
 
 
 def of_app(app: str) -> Lane:
@@ -25,11 +38,23 @@ def of_app(app: str) -> Lane:
     return Lane(f"{_APP}{app}")
 
 
+def of_job(target: str | None) -> Lane:
+    """Return the lane of jobs for a target; None, or `here`: any worker of jobs."""
+    return Lane(Kind.JOB.value if target in (None, HERE) else f"{Kind.JOB}.{target}")
+
+
+def target_of(lane: str) -> str | None:
+    """Return the target whose jobs have this lane; None for every other lane."""
+    kind, _, target = lane.partition(".")
+    return (target or HERE) if kind == Kind.JOB.value else None
+
+
 def of_worker(name: str) -> Lane:
     """Return the lane of one worker alone."""
     return Lane(f"{_WORKER}{name}")
 
 
+@lru_cache(maxsize=4096)  # asked twice for every call
 def app_of(lane: str) -> str | None:
     """Return the app whose lane this is; None for every other lane."""
     return lane.removeprefix(_APP) if lane.startswith(_APP) else None
@@ -38,3 +63,19 @@ def app_of(lane: str) -> str | None:
 def is_of_worker(lane: str) -> bool:
     """Tell whether a lane belongs to one worker alone."""
     return lane.startswith(_WORKER)
+
+
+def line_of(lane: Lane, limits: str) -> Lane:
+    """Return the line of a lane in which tasks with these limits stand while they are ready."""
+    return Lane(f"{limits}@{lane}") if limits else lane
+
+
+@lru_cache(maxsize=4096)
+def lane_in(line: Lane) -> Lane:
+    """Return the lane of a line."""
+    return Lane(line.rpartition("@")[2])
+
+
+def limits_in(line: str) -> str:
+    """Return the limits of all tasks in a line; empty for none."""
+    return line.rpartition("@")[0]

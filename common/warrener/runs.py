@@ -8,6 +8,7 @@ Every change of a run's state is a row of `RUN_MOVES`; `move_run` applies one. `
 from __future__ import annotations
 
 from enum import StrEnum
+from typing import NamedTuple
 
 from warrener.errors import IllegalMove
 from warrener.states import State
@@ -85,6 +86,21 @@ def ending(*, failed: int, cancelled: int, outcome: str | None = None) -> RunMov
     if failed:
         return RunMove.FAIL
     return RunMove.CONFIRM_CANCEL if cancelled else RunMove.SUCCEED
+
+
+class SoFar(NamedTuple):
+    """How a run went before its closing tasks, which read these fields as `run.state` and so on."""
+
+    state: str
+    failed: int
+    cancelled: int
+    aborted: bool
+
+
+def so_far(*, failed: int, cancelled: int, outcome: str | None) -> SoFar:
+    """Return how a run would end now. `outcome`: what `abort_on` has decided."""
+    state = move_run(RunState.RUNNING, ending(failed=failed, cancelled=cancelled, outcome=outcome))
+    return SoFar(state.value, failed, cancelled, aborted=outcome is not None)
 
 
 def site_name(place: str | None) -> str:

@@ -18,7 +18,7 @@ from warrener.messages.wire import (
     RunIdText,
 )
 from warrener.rules.alerts import Alert, Severity
-from warrener.values.bounds import Count, Sentence, Word
+from warrener.values.bounds import Code, Count, Sentence, Word
 from warrener.values.instants import Instant
 
 _LOOK = re.compile(r"warrener(?: [A-Za-z0-9_./:=@,'-]+){1,8}")
@@ -39,6 +39,16 @@ class Event(Part):
     attempt: Count | None = None
     at: Instant
     message: Sentence = ""
+    cause: Word | None = None
+    """Why a task or its attempt ended badly, such as `exit` or `oom`. Of a skip: `when`, `case`, `need` or `asked`."""
+    exit_code: Code | None = None
+    """The exit code of a failed attempt."""
+    parent: RunIdText | None = None
+    """In events of a run within another one: that run."""
+    parent_n: Count | None = None
+    """The number of the task of `parent` that the run works for."""
+    paused: bool = False
+    """In events of a run: whether it is paused. A pause and its end have an event each."""
     used: Used | None = None
     """The resources that the attempt has used, at its end."""
     progress: KnownProgress | None = None
@@ -48,7 +58,7 @@ class Event(Part):
 class Events(Body):
     """Events of runs or tasks, by the routing keys `runs` and `tasks`.
 
-    One may come twice, or after a later one: a final state stands.
+    One may come twice, or after a later one: the latest `at` stands. A retry, rerun or skip opens an end again.
     """
 
     kind: Literal["events/1"] = "events/1"

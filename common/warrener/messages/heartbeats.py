@@ -25,6 +25,7 @@ from warrener.messages.wire import (
 )
 from warrener.values.bounds import Count, Load, Serial, Storable, Word
 
+MOST_BESIDE = 100
 MOST_ENDED = 100
 """The most earlier lives that one heartbeat names."""
 HEARD_FOR = timedelta(seconds=35)
@@ -121,6 +122,12 @@ class Heartbeat(Body):
     """The id of its site's folder: workers with the same id share its files."""
     isolates: bool = False
     """Whether it can perform a call in a process of its own."""
+    outlives: bool = False
+    """Whether its jobs go on without it, and without a lease, as in a batch system."""
+    unproved: bool = False
+    """Whether this life asks for a proof, which later ones show when it is over."""
+    beside: list[Word] = Field(default_factory=list, max_length=MOST_BESIDE)
+    """The hosts of workers with the same name that stand by."""
     lost: list[LostLane] = Field(default_factory=list, max_length=100)
     """Lanes of this worker whose queue was missing when it took orders from them."""
 

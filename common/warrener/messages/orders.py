@@ -121,6 +121,8 @@ class Answers(Body):
     """Set if the worker should obey another limit: it is drained, or its host is in the penalty box."""
     heard: Serial | None = None
     """The number of the last heartbeat that the sender heard of the worker: no stranger can know it."""
+    proof: Token | None = None
+    """The token of `NO_ATTEMPT` for a life that has asked for a proof."""
 
 
 class NameTaken(Body):

@@ -28,10 +28,10 @@ class RunRequest(Part):
     """One run asked for. The same `owner` and `key` always give the same run."""
 
     key: KeyText
-    params: dict[str, Json] = Field(default={})
+    params: dict[str, Json] = Field(default_factory=dict)
     priority: int | None = Field(default=None, ge=0, le=9)
     logical_time: Instant | None = None
-    tags: list[TagText] = Field(default=[], max_length=MOST_TAGS)
+    tags: list[TagText] = Field(default_factory=list, max_length=MOST_TAGS)
     note: NoteText = ""
 
 

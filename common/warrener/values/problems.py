@@ -118,7 +118,7 @@ def show(value: Json) -> str:
     return "a list" if isinstance(value, (list, tuple)) else "a mapping" if isinstance(value, Mapping) else "no JSON"
 
 
-def not_json(value: Any, path: Path = ()) -> Iterator[Problem]:  # noqa: C901 - a branch for each sort of JSON
+def not_json(value: Any, path: Path = ()) -> Iterator[Problem]:
     """Yield values that cannot travel or be stored: no JSON, too deep, or text that no database takes."""
     left: list[tuple[Any, Path]] = [(value, path)]
     while left:
@@ -195,7 +195,7 @@ _OF_OTHERS = {
     ),
     **dict.fromkeys(
         ("with_items", "with_sequence", "loop", "for_each", "sweep", "array", "scatter", "expand"),
-        "write such tasks with a loop in Python, as docs/workflows.md shows",
+        "a task has for_each: [ITEM, …]",
     ),
     **dict.fromkeys(
         ("cron", "every", "interval", "schedule_interval", "start_date", "catchup", "at"),
@@ -204,9 +204,12 @@ _OF_OTHERS = {
     **dict.fromkeys(("steps", "jobs", "stages", "dag", "rules", "processes"), "write tasks: {NAME: …}"),
     **dict.fromkeys(
         ("on_failure", "on_success", "on_error", "on_exit", "trigger_rule", "ignore_errors", "allow_failure"),
-        "a task starts when all its needs have succeeded; see retry and on_lost",
+        "a task that follows a failure has join: all_done; see docs/branches.md",
     ),
-    **dict.fromkeys(("if", "unless", "condition", "switch"), "branches are not built yet"),
+    **dict.fromkeys(("if", "unless", "condition"), "a task has when: EXPRESSION"),
+    "hold": "a task that waits for a person has approve: true",
+    "switch": "a task of its own is switch: {cases: {EXPRESSION: NAME}}",
+    "limits": "a task has limits: [NAME], beside its job:",
     **dict.fromkeys(("vars", "variables", "inputs", "parameters", "arguments", "with"), "write params: {NAME: VALUE}"),
     **dict.fromkeys(("time_limit", "walltime", "max_time", "timeout_s", "time"), "write timeout: 10m"),
     **dict.fromkeys(("docker", "singularity", "apptainer"), "containers are not built yet"),
@@ -311,13 +314,17 @@ def _listed(fields: Sequence[str]) -> str:
 
 def _fields(model: type[BaseModel], where: tuple[str | int, ...]) -> list[str]:
     """List the fields of the model at a place within a model."""
-    here: type[BaseModel] | None = model
+    here: Any = model
     for step in where:
-        if isinstance(step, int) or here is None:
+        if isinstance(step, int):
             continue
-        field = next((f for name, f in here.model_fields.items() if step in (name, f.alias)), None)
-        here = _model_in(field.annotation) if field else None
-    return [field.alias or name for name, field in here.model_fields.items()] if here else []
+        if typing.get_origin(here) is dict:  # the step is a name that people choose
+            here = typing.get_args(here)[1]
+            continue
+        fields = found.model_fields if (found := _model_in(here)) else {}
+        here = next((field.annotation for name, field in fields.items() if step in (name, field.alias)), None)
+    last = _model_in(here)
+    return [field.alias or name for name, field in last.model_fields.items()] if last else []
 
 
 def _model_in(annotation: Any) -> type[BaseModel] | None:
