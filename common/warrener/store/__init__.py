@@ -25,11 +25,12 @@ from warrener.broker import Message
 from warrener.closing import Closing
 from warrener.ids import BootId, RunId
 from warrener.rules.alerts import Alert
-from warrener.rules.penalties import Penalty
+from warrener.rules.fleet.penalties import Penalty
 from warrener.store.alerts import Alerts, Delays, Letters
 from warrener.store.configuration import Configuration
 from warrener.store.evidence import Evidence, LogPiece, ParkedMessage, Stray
 from warrener.store.intents import Intents, Intervention, Wish
+from warrener.store.limits import Limits
 from warrener.store.mail import Mail
 from warrener.store.maps import ItemsRow, MapRow, Maps
 from warrener.store.past import Past
@@ -37,6 +38,7 @@ from warrener.store.restraints import Death, Restraints
 from warrener.store.run_times import RunTimes
 from warrener.store.runs import DefinitionRow, Mark, RunRow, Runs
 from warrener.store.shards import Schedulers, Shards
+from warrener.store.targets import TargetsFiles
 from warrener.store.tasks import AttemptRow, Need, TaskChange, TaskRow, Tasks, UsageRow
 
 T = TypeVar("T")
@@ -99,10 +101,12 @@ class Transaction(Protocol):
     past: Past
     run_times: RunTimes
     configuration: Configuration
+    targets: TargetsFiles
     alerts: Alerts
     letters: Letters
     delays: Delays
     restraints: Restraints
+    limits: Limits
 
     def write(self, changes: Changes) -> None:
         """Write changes within the transaction.

@@ -29,6 +29,10 @@ class Intent:
     who: str | None = None
 
 
+REOPENING = frozenset({"retry", "rerun", "skip"})
+"""The intents that let an ended run go on."""
+TICKET = "ticket"
+"""The field of a detail by which a gateway recognises the intervention that came of its intent."""
 EVERYTHING = '{"everything":true}'
 """The detail of an intent that also means the tasks which others would spare."""
 

@@ -14,7 +14,8 @@ from warrener.states import State
 class MapRow:
     """A map whose items are found. Its items are tasks of its run: `first` is the number of the first one's task.
 
-    `size` is 0 if it had items before, ran again, and ended without any.
+    `size` is 0 if it had items before, ran again, and ended without any. It is also 0 while the file of its items is
+    read: then `made` and `ended` count its reader.
     """
 
     run: RunId
@@ -31,6 +32,15 @@ class MapRow:
     @property
     def ref(self) -> TaskRef:
         return TaskRef(self.run, self.n)
+
+    @property
+    def reader(self) -> TaskRef:
+        """The task that reads the file of an open map without items."""
+        return TaskRef(self.run, self.first)
+
+    def counts(self, n: int) -> bool:
+        """Tell whether an open map waits for the task of this number: one of its items, or its reader."""
+        return self.first <= n < self.first + (self.size or self.made)
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +77,9 @@ class Maps(Protocol):
         """Return the number, state and output of each item that was begun, in their order."""
         ...
 
-    def progress(self, run: RunId) -> dict[int, tuple[int, dict[str, int]]]:
-        """Return how many items each map of a run has, and how many are in each state, by the number of the map."""
+    def progress(self, run: RunId, only: int | None = None) -> dict[int, tuple[int, dict[str, int]]]:
+        """Return how many items each map of a run has, and how many are in each state, by the number of the map.
+
+        `only`: the number of the one map to look at.
+        """
         ...

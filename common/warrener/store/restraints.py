@@ -8,14 +8,14 @@ from datetime import datetime
 from typing import Literal, Protocol
 
 from warrener.ids import BootId, RunId, TaskRef, WorkerName
-from warrener.rules.penalties import Penalty
+from warrener.rules.fleet.penalties import Penalty
 
 
 @dataclass(frozen=True, slots=True)
 class Drain:
-    """A worker or a whole host that gets no more work, by the word of a person."""
+    """A worker, a whole host or a target that gets no more work, by the word of a person."""
 
-    what: Literal["worker", "host"]
+    what: Literal["worker", "host", "target"]
     name: str
     by: str
     reason: str

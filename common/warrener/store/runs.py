@@ -49,6 +49,11 @@ class RunRow:
         return RunKey(self.owner, self.key, self.project)
 
     @property
+    def works_for(self) -> TaskRef | None:
+        """The task of another run that this one works for."""
+        return None if self.parent is None or self.parent_n is None else TaskRef(self.parent, self.parent_n)
+
+    @property
     def reopens(self) -> bool:
         """Whether it has ended, and is about to go on in parts; it is paused until then."""
         return self.state in FINAL and self.paused_at is not None

@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from typing import Protocol
 
 from warrener.ids import DEFAULT_PROJECT, AttemptRef, BootId, RunId, TaskRef, WorkerName
-from warrener.lanes import Lane
+from warrener.lanes import Lane, lane_in, limits_in, line_of
 from warrener.rules.retries import Failure, names_of
 from warrener.states import Move, State
 
@@ -18,7 +18,10 @@ Need = tuple[RunId, int, int, str | None]
 
 @dataclass(slots=True, eq=False)
 class TaskRow:
-    """A task in the store; `stores/tables.py` explains the columns."""
+    """A task in the store; `stores/tables.py` explains the columns.
+
+    It is made with its line. `lane` is the lane of that, and `limits` names its limits.
+    """
 
     run: RunId
     n: int
@@ -55,10 +58,18 @@ class TaskRow:
     parent: int | None = None
     message: str | None = None
     output: str | None = None
+    limits: str = field(default="", init=False)
     ref: TaskRef = field(init=False, repr=False)
 
     def __post_init__(self) -> None:
         self.ref = TaskRef(self.run, self.n)
+        if "@" in self.lane:
+            self.limits, self.lane = limits_in(self.lane), lane_in(self.lane)
+
+    @property
+    def line(self) -> Lane:
+        """The line in which it stands while it is ready."""
+        return line_of(self.lane, self.limits)
 
     @property
     def attempt_ref(self) -> AttemptRef:
@@ -116,11 +127,47 @@ class UsageRow:
     progress: str | None = None
 
 
+@dataclass(frozen=True, slots=True)
+class TaskFilter:
+    """The tasks of a page. `after`: the number of a task; `since`: a change number."""
+
+    group: str = ""
+    states: Collection[State] = ()
+    after: int | None = None
+    since: int | None = None
+    limit: int = 100
+
+
+@dataclass(frozen=True, slots=True)
+class Count:
+    """Some tasks of a run in one state: how many they are, when the first started, and when the last ended."""
+
+    state: str
+    number: int
+    first_start: datetime | None
+    last_end: datetime | None
+
+
+@dataclass(frozen=True, slots=True)
+class LastChange:
+    """The greatest change number among the tasks of a run.
+
+    `era` becomes another text with changes that numbers cannot tell: items were replaced, or the run came back from a
+    backup or from the archive.
+    """
+
+    number: int
+    era: str
+
+
 class Tasks(Protocol):
     """Tasks and what they need.
 
     An unreadable row, such as one with an unknown state, is listed in `unreadable` with its fault. The other rows are
     returned.
+
+    An item is replaced once its map has another list. Its row stays, but counts, pages, folded tasks and look-ups by
+    name leave it out.
     """
 
     unreadable: dict[TaskRef, str]
@@ -145,8 +192,24 @@ class Tasks(Protocol):
         """Return how many tasks of a run are in each state."""
         ...
 
+    def groups(self, run: RunId) -> dict[str, list[Count]]:
+        """Return the counts of a run's tasks by group, in the order of their first tasks; a state may have several.
+
+        The group "" has every task, and the items of a map are a group with its name.
+        """
+        ...
+
+    def page(self, run: RunId, which: TaskFilter) -> tuple[Sequence[TaskRow], int | None]:
+        """Return tasks by their numbers, without sections and outputs, and `after` of the next page if there is one."""
+        ...
+
+    def last_change(self, run: RunId) -> LastChange: ...
     def open_of_run(self, run: RunId, limit: int) -> Sequence[TaskRow]:
         """Return tasks of a run that are neither final nor being cancelled."""
+        ...
+
+    def begun_of_run(self, run: RunId, limit: int) -> Sequence[TaskRow]:
+        """Return the first tasks of a run that are neither waiting nor final."""
         ...
 
     def ready_of_run(self, run: RunId, limit: int) -> Sequence[TaskRow]: ...
@@ -179,6 +242,10 @@ class Tasks(Protocol):
 
     def needs_of(self, ref: TaskRef) -> Sequence[tuple[int, str | None]]:
         """Return (upstream, condition) for each need of a task."""
+        ...
+
+    def names_needed(self, ref: TaskRef) -> Sequence[str]:
+        """Return the names of the tasks that a task needs, by their numbers."""
         ...
 
     def successors(self, refs: Collection[TaskRef]) -> Sequence[tuple[int, str | None, TaskRow]]:

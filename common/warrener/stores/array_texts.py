@@ -8,13 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from pydantic_core import to_json
+
 _GAP = "\0"  # PostgreSQL takes no text with this character
 _BETWEEN = '","'
 
 
 def numbers_text(values: Sequence[float | None]) -> str:
-    """Write an array of numbers or truth values."""
-    return f"{{{','.join(map(str, values)).replace('None', 'NULL')}}}"
+    """Write an array of numbers or truth values. PostgreSQL reads them as JSON spells them, `null` too."""
+    return f"{{{to_json(values, inf_nan_mode='constants').decode()[1:-1]}}}"
 
 
 def texts_text(values: Sequence[str | None]) -> str:

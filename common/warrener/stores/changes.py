@@ -4,6 +4,9 @@ PostgreSQL gets one statement, whose parts are common table expressions over arr
 itself, its rows a parameter for each column (https://www.postgresql.org/docs/current/queries-with.html, 7.8.4). SQLite
 gets one prepared statement for each sort of rows. Both are written here, because SQLAlchemy's way of making parameters
 costs more than the rest of a scheduler's work.
+
+The database gives the tasks of a write their change number: PostgreSQL from a sequence, SQLite from a counter. The
+tasks of a run have one writer at a time, so their numbers grow in the order of the commits.
 """
 
 # ruff: noqa: S608 - the names of our own tables and columns; every value is a parameter
@@ -11,7 +14,7 @@ costs more than the rest of a scheduler's work.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields
 from datetime import datetime
 from functools import lru_cache
@@ -61,6 +64,7 @@ _DIVISION_BY_ZERO = "22012"
 _DIALECT = postgresql.dialect()  # type: ignore[no-untyped-call]
 
 _RUN = tuple(field.name for field in fields(RunRow) if field.init)
+_TASK = tuple(column.name for column in tasks.c if column is not tasks.c.changed)
 _RULED = ("closing", "on_failure", "outcome")
 _RUN_CHANGES = ("state", "tasks", "unfinished", "failed", "cancelled", "site", "finished_at", "paused_at", *_RULED)
 _TASK_CHANGES = (
@@ -83,7 +87,7 @@ _REVISED = ("digest", "params", "priority", "groups")
 _KEPT = frozenset({*_REWRITTEN, *_REVISED})
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False)  # caches find it by its identity
 class _Edit:
     """One field of `Changes`: rows of a table to insert, update, or delete.
 
@@ -110,6 +114,10 @@ class _Edit:
         groups = (group for group in self.sparse if all(_holds_nothing(by_name[name], name) for name in group))
         return frozenset(name for group in groups for name in group)
 
+    def numbered(self, number: str) -> dict[str, str]:
+        """Return the column of the change number with this expression, if the table has one."""
+        return {"changed": number} if self.table is tasks else {}
+
     def given(self, changes: Changes) -> Columns:
         """Return the rows by columns, in the databases' form; empty without rows."""
         columns: Columns = list(zip(*map(self.values, getattr(changes, self.field)), strict=True))
@@ -134,12 +142,17 @@ def _outgoing(posted: tuple[int, Message]) -> tuple[Any, ...]:
 _moved = attrgetter("row.run", "row.n", "was", "was_attempt", *(f"row.{name}" for name in _TASK_CHANGES))
 
 
-_form = attrgetter(*_REWRITTEN)
+def _attributes(columns: Iterable[str]) -> Callable[[Any], tuple[Any, ...]]:
+    """Return what reads the columns of a task; `lane` has its whole line."""
+    return attrgetter(*("line" if name == "lane" else name for name in columns))
+
+
+_form = _attributes(_REWRITTEN)
 _NO_FORM = (None,) * len(_REWRITTEN)
 
 
 def _change(change: TaskChange) -> tuple[Any, ...]:
-    return (*_moved(change), *(_form(change.row) if change.rewritten else _NO_FORM))
+    return _moved(change) + (_form(change.row) if change.rewritten else _NO_FORM)
 
 
 _moved_run = attrgetter("id", *_RUN_CHANGES)
@@ -177,7 +190,8 @@ _PARTS = (
     _rows("definitions", workflows, once=True),
     _Edit("new_runs", "insert", runs, _RUN, attrgetter(*_RUN),
           sparse=(("project",), ("paused_at",), _RULED, ("groups",), ("parent", "parent_n"))),
-    _rows("new_tasks", tasks, sparse=(_HELD + _ENDED + _FAILED, ("project",), _BRANCHED, ("parent",))),
+    _Edit("new_tasks", "insert", tasks, _TASK, _attributes(_TASK),
+          sparse=(_HELD + _ENDED + _FAILED, ("project",), _BRANCHED, ("parent",))),
     _rows("needs", needs, tuple, sparse=(("condition",),)),
     _Edit("tasks", "update", tasks, ("run", "n", "state", "attempt", *_TASK_CHANGES, *_REWRITTEN), _change, guards=4,
           sparse=(("worker",), ("boot",), _ENDED, _FAILED, _BRANCHED, _REWRITTEN)),
@@ -226,6 +240,8 @@ def _filled(changes: Changes) -> Iterator[tuple[_Edit, Columns]]:
 
 
 # ── PostgreSQL ───────────────────────────────────────────────────────────────────────────────────────────────────────
+
+_NEXT_CHANGE = "(SELECT nextval('changes'))"  # as a subquery it is drawn once, not for each row
 
 
 def write_to_postgresql(connection: Connection, changes: Changes) -> None:
@@ -299,16 +315,17 @@ def _statement(parts: tuple[tuple[_Edit, frozenset[str]], ...], *, fenced: bool)
 
 
 def _insert(part: _Edit, given: Sequence[str], arrays: str) -> str:
-    rows = f"SELECT * FROM unnest({arrays})"
-    return f"INSERT INTO {part.table.name} ({_listed(given)}) {rows}{_where_there(part)}"
+    numbered = part.numbered(_NEXT_CHANGE)
+    rows = f"SELECT {', '.join(['*', *numbered.values()])} FROM unnest({arrays})"
+    return f"INSERT INTO {part.table.name} ({_listed([*given, *numbered])}) {rows}{_where_there(part)}"
 
 
 def _update(part: _Edit, given: Sequence[str], arrays: str) -> str:
     values = [f"v{place}" for place in range(len(given))]
     pairs = list(zip(given, values, strict=True))
     found = " AND ".join(f't."{name}" = {value}' for name, value in pairs[: part.guards])
-    nothing = [(name, "NULL") for name in part.columns if name not in given]
-    changed = _set([*pairs[part.guards :], *nothing], "t")
+    nothing = [(name, "NULL") for name in part.columns if name not in given and name not in _KEPT]
+    changed = _set([*pairs[part.guards :], *nothing, *part.numbered(_NEXT_CHANGE).items()], "t")
     return f"UPDATE {part.table.name} AS t SET {changed} FROM unnest({arrays}) AS v ({', '.join(values)}) WHERE {found}"
 
 
@@ -348,6 +365,17 @@ _EXPRESSIONS: dict[str, Callable[[_Edit, Sequence[str], str], str]] = {
 
 # ── SQLite ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
+_THIS_CHANGE = "(SELECT changes FROM deployment)"
+_COUNT_CHANGE = (
+    "UPDATE deployment SET changes = coalesce(changes, 0) + 1 WHERE ? = (SELECT count(*) FROM json_each(?) AS ours"
+    " CROSS JOIN shards ON shard = CAST(ours.key AS INTEGER) AND epoch = ours.value)"
+)
+
+
+def count_change(connection: Connection, epochs: Mapping[int, int]) -> bool:
+    """Draw the next change number if these epochs hold, and tell whether they do: one statement is the fence, too."""
+    return bool(connection.exec_driver_sql(_COUNT_CHANGE, (len(epochs), json.dumps(dict(epochs)))).rowcount)
+
 
 def write_to_sqlite(connection: Connection, changes: Changes) -> None:
     """Write one statement for each sort of rows. Raises Fenced when a guard does not hold."""
@@ -363,10 +391,11 @@ def write_to_sqlite(connection: Connection, changes: Changes) -> None:
 @lru_cache
 def _statement_for_rows(part: _Edit) -> str:
     pairs = [(name, "?") for name in part.columns]  # never `?1`: Python 3.12.0 to 3.12.3 warns of it
-    values = ", ".join(value for _, value in pairs)
+    pairs += part.numbered(_THIS_CHANGE).items()
+    names, values = _listed([name for name, _ in pairs]), ", ".join(value for _, value in pairs)
     found = " AND ".join(f'"{name}" = {value}' for name, value in pairs[: part.guards or len(pairs)])
     if part.how == "insert":
-        return f"INSERT INTO {part.table.name} ({_listed(part.columns)}) VALUES ({values}){_where_there(part)}"
+        return f"INSERT INTO {part.table.name} ({names}) VALUES ({values}){_where_there(part)}"
     if part.how == "delete":
         return f"DELETE FROM {part.table.name} WHERE {found}"
     return f"UPDATE {part.table.name} SET {_set(pairs[part.guards :], part.table.name)} WHERE {found}"

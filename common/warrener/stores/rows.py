@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import Any
 
-from sqlalchemy import FromClause, Text, bindparam, column, func, select
+from sqlalchemy import ColumnElement, Connection, FromClause, Text, bindparam, column, func, select
 from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.types import TypeEngine
 
@@ -37,6 +37,14 @@ class Rows:
 def texts(dialect: str) -> Rows:
     """Return rows of one column, `text`."""
     return Rows(dialect, {"text": Text()})
+
+
+def one_of(
+    connection: Connection, column_: ColumnElement[Any], values: Iterable[str]
+) -> tuple[ColumnElement[bool], dict[str, Any]]:
+    """Return the condition that a column has one of these texts, however many they are, and its parameters."""
+    given = texts(connection.dialect.name)
+    return column_.in_(select(given.table.c.text)), given.bind((one,) for one in values)
 
 
 def _unnested(columns: Mapping[str, TypeEngine[Any]]) -> FromClause:

@@ -9,6 +9,7 @@ collation orders alike.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from typing import Any
@@ -68,8 +69,12 @@ class Moment(TypeDecorator[datetime]):
         del dialect
         return None if value is None else to_microseconds(value)
 
-    def process_result_value(self, value: Any, dialect: Dialect) -> datetime | None:
-        del dialect
+    def result_processor(self, dialect: Dialect, coltype: object) -> Callable[[Any], datetime | None]:
+        """Return the reader itself: SQLAlchemy's own way to it takes longer than reading, and most rows have six."""
+        del dialect, coltype
+        return self._read
+
+    def _read(self, value: Any) -> datetime | None:
         if value is None:
             return None
         try:
@@ -119,6 +124,7 @@ deployment = Table(
     metadata,
     Column("id", SmallInteger, primary_key=True, autoincrement=False),
     Column("shards", SmallInteger, nullable=False),
+    Column("changes", BigInteger),  # the last change number in SQLite; PostgreSQL has a sequence of this name
 )
 
 incarnations = Table(
@@ -237,7 +243,7 @@ tasks = Table(
     Column("shard", SmallInteger, nullable=False),
     Column("name", Text, nullable=False),
     Column("kind", Text, nullable=False),
-    Column("lane", Text, nullable=False),
+    Column("lane", Text, nullable=False),  # with its limits before it, if it has any: licence,tape*2@job
     Column("workflow", Text, nullable=False),
     Column("section", Text, nullable=False),
     Column("templated", Boolean, nullable=False),
@@ -267,6 +273,7 @@ tasks = Table(
     Column("joined", SmallInteger),  # the verdicts on its edges that its join remembers
     Column("excused", Boolean),  # whether the run may succeed although this task failed
     Column("parent", Integer),  # the number of its map, if it is an item
+    Column("changed", BigInteger),  # the change number of its last write; the database gives it
     PrimaryKeyConstraint("run", "n"),
     Index(
         "tasks_ready",
@@ -387,6 +394,15 @@ configuration = Table(
     UniqueConstraint("version", name="configuration_version"),
 )
 
+targets = Table(
+    "targets",
+    metadata,
+    Column("version", Integer, primary_key=True, autoincrement=False),
+    Column("text", Text, nullable=False),  # JSON: the whole file
+    Column("by", Text, nullable=False),
+    Column("at", Moment, nullable=False),
+)
+
 run_times = Table(
     "run_times",
     metadata,
@@ -407,6 +423,29 @@ drains = Table(
     Column("reason", Text, nullable=False),
     Column("at", Moment, nullable=False),
     PrimaryKeyConstraint("what", "name"),
+)
+
+limits = Table(
+    "limits",
+    metadata,
+    Column("name", Text, primary_key=True),  # or the beginning of names, with a star
+    Column("most", Integer, nullable=False),
+    Column("by", Text, nullable=False),
+    Column("reason", Text, nullable=False),
+    Column("at", Moment, nullable=False),
+)
+
+portions = Table(
+    "portions",
+    metadata,
+    Column("name", Text, nullable=False),  # of the limit
+    Column("scheduler", Text, nullable=False),
+    Column("size", Integer, nullable=False),  # how much of the limit its attempts may take
+    Column("used", Integer, nullable=False),  # how much they took when the row was written
+    Column("wanted", Integer, nullable=False),  # how much more its waiting tasks would have taken
+    Column("heaviest", Integer, nullable=False),  # how much the heaviest of them takes
+    Column("looks", Integer, nullable=False),  # how often it was too small for that, in a row
+    PrimaryKeyConstraint("name", "scheduler"),
 )
 
 penalties = Table(

@@ -9,6 +9,7 @@ from warrener.store.alerts import Alerts, Delays, Letters
 from warrener.store.configuration import Configuration
 from warrener.store.evidence import Evidence
 from warrener.store.intents import Intents
+from warrener.store.limits import Limits
 from warrener.store.mail import Mail
 from warrener.store.maps import Maps
 from warrener.store.past import Past
@@ -16,14 +17,16 @@ from warrener.store.restraints import Restraints
 from warrener.store.run_times import RunTimes
 from warrener.store.runs import Runs
 from warrener.store.shards import Schedulers, Shards
+from warrener.store.targets import TargetsFiles
 from warrener.store.tasks import Tasks
-from warrener.stores.changes import write_to_postgresql, write_to_sqlite
-from warrener.stores.queries.alerts import SqlAlerts
+from warrener.stores.changes import count_change, write_to_postgresql, write_to_sqlite
+from warrener.stores.queries.alerts.delays import SqlDelays
+from warrener.stores.queries.alerts.episodes import SqlAlerts
+from warrener.stores.queries.alerts.letters import SqlLetters
 from warrener.stores.queries.configuration import SqlConfiguration
-from warrener.stores.queries.delays import SqlDelays
 from warrener.stores.queries.evidence import SqlEvidence
 from warrener.stores.queries.intents import SqlIntents
-from warrener.stores.queries.letters import SqlLetters
+from warrener.stores.queries.limits import SqlLimits
 from warrener.stores.queries.mail import SqlMail
 from warrener.stores.queries.maps import SqlMaps
 from warrener.stores.queries.past import SqlPast
@@ -31,6 +34,7 @@ from warrener.stores.queries.restraints import SqlRestraints
 from warrener.stores.queries.run_times import SqlRunTimes
 from warrener.stores.queries.runs import SqlRuns
 from warrener.stores.queries.shards import SqlSchedulers, SqlShards
+from warrener.stores.queries.targets import SqlTargetsFiles
 from warrener.stores.queries.tasks import SqlTasks
 
 
@@ -50,16 +54,19 @@ class SqlTransaction:
         self.past: Past = SqlPast(connection)
         self.run_times: RunTimes = SqlRunTimes(connection)
         self.configuration: Configuration = SqlConfiguration(connection)
+        self.targets: TargetsFiles = SqlTargetsFiles(connection)
         self.alerts: Alerts = SqlAlerts(connection)
         self.letters: Letters = SqlLetters(connection)
         self.delays: Delays = SqlDelays(connection)
         self.restraints: Restraints = SqlRestraints(connection)
+        self.limits: Limits = SqlLimits(connection)
 
     def write(self, changes: Changes) -> None:
         if self._connection.dialect.name == "postgresql":
             write_to_postgresql(self._connection, changes)
         else:
-            if changes.epochs:
+            epochs_hold = bool(changes.tasks or changes.new_tasks) and count_change(self._connection, changes.epochs)
+            if changes.epochs and not epochs_hold:
                 self.shards.fence(changes.epochs)
             write_to_sqlite(self._connection, changes)
 

@@ -231,7 +231,7 @@ async def test_an_open_run_tells_when_it_last_moved(store: Store) -> None:
 
 
 async def test_large_open_runs_come_a_few_at_a_time(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("warrener.stores.queries.delays._MOST_TASKS", 4)
+    monkeypatch.setattr("warrener.stores.queries.alerts.delays._MOST_TASKS", 4)
     for n, number in enumerate((9, 2, 2, 1)):
         await add_run(store, str(n), *[{}] * number, accepted_at=NOW + n * timedelta(seconds=1))
     pages: list[int] = []

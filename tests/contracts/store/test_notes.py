@@ -17,6 +17,7 @@ from warrener.store.configuration import ConfiguredRow
 from warrener.store.evidence import LogPiece, ParkedMessage, Stray
 from warrener.store.intents import Intervention, Wish
 from warrener.store.run_times import RunTime
+from warrener.store.targets import TargetsRow
 
 
 async def test_the_inbox_remembers_for_a_while(store: Store) -> None:
@@ -122,6 +123,15 @@ async def test_settings_that_are_configured_at_once_get_versions_of_their_own(op
 
     versions = await asyncio.gather(*(set_on(opened(), name) for name in ("log", "other") * 3))
     assert sorted(versions) == [1, 2, 3, 4, 5, 6]
+
+
+async def test_the_newest_targets_file_holds(store: Store) -> None:
+    assert await store.read(lambda tx: (tx.targets.version(), tx.targets.newest())) == (0, None)
+    rows = [TargetsRow(version, "{}", "ada", NOW + timedelta(seconds=version)) for version in (1, 2)]
+    await store.transact(lambda tx: [tx.targets.add(row) for row in rows])
+    assert await store.read(lambda tx: (tx.targets.version(), tx.targets.newest())) == (2, rows[1])
+    with pytest.raises(StoreRefused):
+        await store.transact(lambda tx: tx.targets.add(rows[1]))
 
 
 async def test_run_times_are_kept_written_over_and_forgotten(store: Store) -> None:

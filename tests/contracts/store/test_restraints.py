@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from databases import DAY, NOW, RUN, add, task_row
 from warrener.ids import BootId, WorkerName
-from warrener.rules.penalties import Penalty
+from warrener.rules.fleet.penalties import Penalty
 from warrener.store import Changes, Store
 from warrener.store.restraints import Death, Drain
 

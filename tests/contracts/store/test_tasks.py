@@ -195,6 +195,8 @@ async def test_what_a_cancel_has_to_end_is_open(store: Store) -> None:
     assert {row.n for row in of_run} == {99, *(row.n for row in rows if row.state in open_)}
     of_map = await store.read(lambda tx: tx.tasks.open_of_map(TaskRef(RUN, 1), 99))
     assert {row.n for row in of_map} == {row.n for row in rows if row.state in open_ and row.parent == 1}
+    begun = await store.read(lambda tx: tx.tasks.begun_of_run(RUN, 99))
+    assert {row.state for row in begun} == {row.state for row in of_run} - {State.WAITING} | {State.CANCELLING}
     ready = await store.read(lambda tx: tx.tasks.ready_of_run(RUN, 99))
     assert {row.n for row in ready} == {99, *(row.n for row in rows if row.state == State.READY)}
 

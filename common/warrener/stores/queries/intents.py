@@ -25,13 +25,10 @@ class SqlIntents:
         return [Intent(*row) for row in self._connection.execute(_pending(owned(shards)), {"limit": limit})]
 
     def of_run(self, run: RunId) -> Sequence[Intent]:
-        query = _wanted().where(intents.c.shard == shard_of(run), intents.c.run == run).order_by(intents.c.id)
-        return [Intent(*row) for row in self._connection.execute(query)]
+        return [Intent(*row) for row in self._connection.execute(_of_run(), {"shard": shard_of(run), "run": run})]
 
     def interventions(self, run: RunId) -> Sequence[Intervention]:
-        columns = [interventions.c[field.name] for field in fields(Intervention)]
-        query = select(*columns).where(interventions.c.run == run).order_by(interventions.c.id)
-        return [Intervention(*row) for row in self._connection.execute(query)]
+        return [Intervention(*row) for row in self._connection.execute(_interventions(), {"run": run})]
 
 
 def is_wanted() -> ColumnElement[bool]:
@@ -47,3 +44,15 @@ def _wanted() -> Select[Any]:
 def _pending(shards: tuple[int, ...]) -> Select[Any]:
     limit = bindparam("limit", type_=Integer())
     return _wanted().where(among(intents.c.shard, shards)).order_by(intents.c.id).limit(limit)
+
+
+@lru_cache
+def _of_run() -> Select[Any]:
+    ours = (intents.c.shard == bindparam("shard"), intents.c.run == bindparam("run"))
+    return _wanted().where(*ours).order_by(intents.c.id)
+
+
+@lru_cache
+def _interventions() -> Select[Any]:
+    columns = [interventions.c[field.name] for field in fields(Intervention)]
+    return select(*columns).where(interventions.c.run == bindparam("run")).order_by(interventions.c.id)

@@ -5,13 +5,18 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from functools import lru_cache
 
-from sqlalchemy import Connection, Integer, Text, and_, func, select
+from sqlalchemy import Connection, Integer, Text, and_, exists, func, select
 
 from warrener.ids import RunId, TaskRef
 from warrener.states import State
 from warrener.store.maps import ItemsRow, MapRow
 from warrener.stores.rows import Rows
 from warrener.stores.tables import IS_OPEN, items, maps, tasks
+
+IS_REPLACED = (
+    exists().where(maps.c.run == tasks.c.run, maps.c.n == tasks.c.parent, maps.c.first > tasks.c.n).correlate(tasks)
+)
+"""The condition that a task is an item of an earlier list: each new list of a map gets greater numbers."""
 
 
 class SqlMaps:
@@ -51,10 +56,13 @@ class SqlMaps:
         query = select(tasks.c.n, tasks.c.state, tasks.c.output).where(tasks.c.run == which.run, ours)
         return [(n, State(state), output) for n, state, output in self._connection.execute(query.order_by(tasks.c.n))]
 
-    def progress(self, run: RunId) -> dict[int, tuple[int, dict[str, int]]]:
-        ours = (maps.c.run == tasks.c.run, maps.c.n == tasks.c.parent, maps.c.first <= tasks.c.n)  # not earlier items
+    def progress(self, run: RunId, only: int | None = None) -> dict[int, tuple[int, dict[str, int]]]:
+        present = tasks.c.n.between(maps.c.first, maps.c.first + maps.c.size - 1)
+        ours = (maps.c.run == tasks.c.run, maps.c.n == tasks.c.parent, present)
         group = (maps.c.n, maps.c.size, tasks.c.state)
         query = select(*group, func.count()).outerjoin(tasks, and_(*ours)).where(maps.c.run == run, maps.c.size > 0)
+        if only is not None:
+            query = query.where(maps.c.n == only)
         found: dict[int, tuple[int, dict[str, int]]] = {}
         for n, size, state, number in self._connection.execute(query.group_by(*group)):
             counts = found.setdefault(n, (size, {}))[1]

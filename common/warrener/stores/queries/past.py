@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from functools import lru_cache
 from typing import Any
@@ -16,7 +16,7 @@ from warrener.runs import FINAL
 from warrener.states import FINAL as OVER
 from warrener.store.past import PastRow
 from warrener.stores.queries.intents import is_wanted
-from warrener.stores.rows import Rows, texts
+from warrener.stores.rows import Rows, one_of
 from warrener.stores.tables import (
     Moment,
     alerts,
@@ -94,7 +94,7 @@ class SqlPast:
         if self._connection.dialect.name == "postgresql":
             # A program that adds a run writes its definition first. All such transactions commit before we go on.
             self._connection.execute(text(f"LOCK TABLE {workflows.name} IN SHARE ROW EXCLUSIVE MODE"))
-        among, given = self._among(workflows.c.digest, digests)
+        among, given = one_of(self._connection, workflows.c.digest, digests)
         return self._connection.execute(delete(workflows).where(among, _UNUSED), given).rowcount
 
     def bring_back(self, run: RunId, rows: Sequence[Mapping[str, Any]], now: datetime) -> bool:
@@ -174,7 +174,7 @@ class SqlPast:
     def _rows(self, table: Table, of: ColumnElement[Any], ends: dict[str, datetime], limit: int) -> list[PastRow]:
         if not ends:
             return []
-        found, given = self._among(of, ends)
+        found, given = one_of(self._connection, of, ends)
         query = select(table).where(found).order_by(*table.primary_key.columns).limit(limit)
         place = str(of.key)
         return [
@@ -188,7 +188,7 @@ class SqlPast:
             return []
         query = select(runs.c.id.label("run"), workflows).join(workflows, workflows.c.digest == runs.c.digest)
         found: dict[str, PastRow] = {}
-        among, given = self._among(runs.c.id, ends)
+        among, given = one_of(self._connection, runs.c.id, ends)
         for row in self._connection.execute(query.where(among), given).mappings():
             fields = _plain(workflows, row)
             found.setdefault(row["digest"], PastRow(workflows.name, RunId(row["run"]), ends[row["run"]], fields))
@@ -196,14 +196,9 @@ class SqlPast:
 
     def _still_over(self, ids: Collection[RunId], before: datetime) -> set[str]:
         """Return those of these runs that were not retried meanwhile, and lock them until the commit."""
-        among, given = self._among(runs.c.id, ids)
+        among, given = one_of(self._connection, runs.c.id, ids)
         query = select(runs.c.id).where(among, runs.c.finished_at < before, _has_stayed(before), ~is_wanted())
         return set(self._connection.scalars(query.order_by(runs.c.id).with_for_update(of=runs), given))
-
-    def _among(self, column: ColumnElement[Any], ids: Iterable[str]) -> tuple[ColumnElement[bool], dict[str, Any]]:
-        """Return the condition that a column has one of these ids, and its parameters."""
-        given = texts(self._connection.dialect.name)
-        return column.in_(select(given.table.c.text)), given.bind((one,) for one in ids)
 
 
 def _has_stayed(before: datetime) -> ColumnElement[bool]:
@@ -226,6 +221,8 @@ def _by_table(run: RunId, rows: Sequence[Mapping[str, Any]]) -> dict[str, list[d
 
 
 def _value(column: Column[Any], value: Any) -> Any:
+    if column is tasks.c.changed:
+        return None  # the number may be of another database, and ahead of ours
     if value is None and column.name == "project":
         return DEFAULT_PROJECT  # archives of 0.1.0 leave it out
     if value is None:

@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 
 from sqlalchemy import Connection, delete, insert, select
 
-from warrener.rules.penalties import Penalty
+from warrener.rules.fleet.penalties import Penalty
 from warrener.store.restraints import Death, Drain
 from warrener.stores.tables import deaths, drains, penalties, tasks
 

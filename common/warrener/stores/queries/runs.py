@@ -52,8 +52,7 @@ class SqlRuns:
     def load(self, ids: Collection[RunId]) -> dict[RunId, RunRow]:
         if not ids:
             return {}
-        given = texts(self._connection.dialect.name)
-        query: Select[Any] = select(*_COLUMNS).join(given.table, runs.c.id == given.table.c.text)
+        query, given = _by_ids(self._connection.dialect.name)
         rows = [_run(row) for row in self._connection.execute(query, given.bind((one,) for one in ids))]
         return {run.id: run for run in rows}
 
@@ -184,6 +183,12 @@ def _accepted(dialect: str, shards: tuple[int, ...]) -> Select[Any]:
         .subquery()
     )
     return select(sized).where(sized.c.before < _MOST_DEFINITIONS).order_by(sized.c.id)
+
+
+@lru_cache
+def _by_ids(dialect: str) -> tuple[Select[Any], Rows]:
+    given = texts(dialect)
+    return select(*_COLUMNS).join(given.table, runs.c.id == given.table.c.text), given
 
 
 @lru_cache

@@ -15,6 +15,7 @@ from typing import Any
 from sqlalchemy import ColumnElement, Select, exists, func, or_, select
 
 from warrener.store.runs import RunFilter
+from warrener.stores.queries.maps import IS_REPLACED
 from warrener.stores.tables import IS_TAG, marks, runs, tasks
 from warrener.values.json_text import compact
 
@@ -49,7 +50,7 @@ def conditions_of(which: RunFilter, dialect: str) -> Iterator[ColumnElement[bool
     for name, value in which.params:
         yield has(runs.c.params, name, value)
     for name, value in which.outputs:
-        yield exists().where(tasks.c.run == runs.c.id, has(tasks.c.output, name, value))
+        yield exists().where(tasks.c.run == runs.c.id, has(tasks.c.output, name, value), ~IS_REPLACED)
 
 
 def _written(name: str, value: str) -> Iterator[str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime
 
-from sqlalchemy import ColumnElement, Connection, delete, insert, literal_column, select, update
+from sqlalchemy import ColumnElement, Connection, bindparam, delete, insert, literal_column, select, update
 
 from warrener.errors import Fenced
 from warrener.store.shards import SchedulerRow, ShardRow
@@ -26,6 +26,21 @@ def among(column: ColumnElement[int], shards: tuple[int, ...]) -> ColumnElement[
     return column.in_([literal_column(str(shard)) for shard in shards])
 
 
+# Each scheduler runs these every second, so they are built once.
+_OURS = shards.c.shard.in_(bindparam("ours", expanding=True))
+_ALL = select(shards.c.shard, shards.c.owner, shards.c.epoch, shards.c.beat, shards.c.at).order_by(shards.c.shard)
+_KEEP = update(shards).where(_OURS).values(beat=shards.c.beat + 1)
+_FENCE = (
+    select(shards.c.shard, shards.c.epoch)
+    .where(_OURS)
+    .order_by(shards.c.shard)
+    # Holds a new owner off until our commit, but not our own beat. SQLite has one writer anyway.
+    .with_for_update(read=True, key_share=True)
+)
+_SCHEDULERS = select(schedulers).order_by(schedulers.c.name)
+_BEAT = update(schedulers).where(schedulers.c.name == bindparam("who")).values(beat=schedulers.c.beat + 1)
+
+
 class SqlShards:
     """Lease rows. Taking and keeping are guarded by the values seen before, so no clocks of hosts are compared."""
 
@@ -33,10 +48,7 @@ class SqlShards:
         self._connection = connection
 
     def all(self) -> Sequence[ShardRow]:
-        rows = self._connection.execute(
-            select(shards.c.shard, shards.c.owner, shards.c.epoch, shards.c.beat, shards.c.at).order_by(shards.c.shard)
-        )
-        return [ShardRow(*row) for row in rows]
+        return [ShardRow(*row) for row in self._connection.execute(_ALL)]
 
     def take(self, seen: Iterable[ShardRow], owner: str) -> dict[int, int]:
         wanted = {row.shard: row for row in seen}
@@ -59,8 +71,7 @@ class SqlShards:
 
     def keep(self, epochs: Mapping[int, int], at: datetime | None = None) -> None:
         self.fence(epochs)
-        owned = shards.c.shard.in_(sorted(epochs))
-        self._connection.execute(update(shards).where(owned).values(beat=shards.c.beat + 1, at=at))
+        self._connection.execute(_KEEP, {"ours": sorted(epochs), "at": at})
 
     def release(self, epochs: Mapping[int, int]) -> None:
         for shard, epoch in sorted(epochs.items()):
@@ -69,13 +80,7 @@ class SqlShards:
             )
 
     def fence(self, epochs: Mapping[int, int]) -> None:
-        rows = self._connection.execute(
-            select(shards.c.shard, shards.c.epoch)
-            .where(shards.c.shard.in_(sorted(epochs)))
-            .order_by(shards.c.shard)
-            # Holds a new owner off until our commit, but not our own beat. SQLite has one writer anyway.
-            .with_for_update(read=True, key_share=True)
-        )
+        rows = self._connection.execute(_FENCE, {"ours": sorted(epochs)})
         found = {row.shard: row.epoch for row in rows}
         lost = sorted(shard for shard, epoch in epochs.items() if found.get(shard) != epoch)
         if lost:
@@ -92,12 +97,11 @@ class SqlSchedulers:
         self._connection = connection
 
     def all(self) -> Sequence[SchedulerRow]:
-        rows = self._connection.execute(select(schedulers).order_by(schedulers.c.name))
+        rows = self._connection.execute(_SCHEDULERS)
         return [SchedulerRow(row.name, row.life, row.beat) for row in rows]
 
     def beat(self, name: str, life: str) -> None:
-        moved = update(schedulers).where(schedulers.c.name == name).values(life=life, beat=schedulers.c.beat + 1)
-        if not self._connection.execute(moved).rowcount:
+        if not self._connection.execute(_BEAT, {"who": name, "life": life}).rowcount:
             self._connection.execute(insert(schedulers), {"name": name, "life": life, "beat": 1})
 
     def drop(self, seen: Iterable[SchedulerRow]) -> None:

@@ -10,6 +10,7 @@ from functools import lru_cache
 from typing import Any
 
 from sqlalchemy import (
+    ColumnElement,
     Connection,
     Integer,
     Select,
@@ -18,6 +19,7 @@ from sqlalchemy import (
     bindparam,
     case,
     func,
+    literal_column,
     or_,
     select,
     text,
@@ -26,22 +28,40 @@ from sqlalchemy import (
 from warrener.ids import RunId, TaskRef
 from warrener.lanes import Lane
 from warrener.states import FINAL, State
-from warrener.store.tasks import HEAVY, AttemptRow, TaskRow, UsageRow
+from warrener.store.tasks import HEAVY, AttemptRow, Count, LastChange, TaskFilter, TaskRow, UsageRow
 from warrener.stores.queries import line
+from warrener.stores.queries.maps import IS_REPLACED
 from warrener.stores.queries.shards import among, owned
-from warrener.stores.rows import Rows, texts
-from warrener.stores.tables import IS_IN_FLIGHT, IS_READY, attempts, needs, tasks, to_microseconds, usage
+from warrener.stores.rows import Rows, one_of, texts
+from warrener.stores.tables import (
+    IS_IN_FLIGHT,
+    IS_READY,
+    attempts,
+    incarnations,
+    maps,
+    needs,
+    runs,
+    tasks,
+    to_microseconds,
+    usage,
+)
+from warrener.workflows.fields.policy import policy_of
 
 _NAMES = tuple(field.name for field in fields(TaskRow) if field.init)
 _COLUMNS = tuple(tasks.c[name] for name in _NAMES)
 _LIGHT = _COLUMNS[: -len(HEAVY)]
+_LISTED = (*(literal_column("''") if one is tasks.c.section else one for one in _LIGHT), tasks.c.message)
+_GROUP_POLICY = literal_column("""CASE WHEN policy LIKE '%"group%' THEN policy END""", Text)
+"""The policy of a task if it may name a group. A run has few different ones, and only those are read."""
+_OF_RUN = select(*_COLUMNS).where(tasks.c.run == bindparam("run")).order_by(tasks.c.n)
 _STATES = {state.value: state for state in State}
 _SHOWN_FIRST = (
     State.FAILED, State.EXPIRED, State.RUNNING, State.DEFERRED, State.UNREACHABLE, State.CANCELLING, State.ORDERED,
     State.READY, State.WAITING, State.CANCELLED, State.UPSTREAM_FAILED, State.SKIPPED, State.SUCCEEDED,
 )  # fmt: skip
-_FOLDED = or_(tasks.c.parent.is_(None), tasks.c.state.in_([State.FAILED, State.EXPIRED]))
+_FOLDED = or_(tasks.c.parent.is_(None), and_(tasks.c.state.in_([State.FAILED, State.EXPIRED]), ~IS_REPLACED))
 _OPEN = sorted({*State} - FINAL - {State.CANCELLING})
+_BEGUN = sorted({*State} - FINAL - {State.WAITING})
 
 _MOST_GROUPS = 100
 """How many full groups a query leaves out: a statement may not grow without a bound."""
@@ -68,18 +88,17 @@ class SqlTasks:
     def load(self, refs: Collection[TaskRef]) -> dict[TaskRef, TaskRow]:
         if not refs:
             return {}
-        given = _refs(self._connection.dialect.name)
-        key = given.table.c
-        query = select(*_COLUMNS).join(given.table, and_(tasks.c.run == key.run, tasks.c.n == key.n))
+        query, given = _by_refs(self._connection.dialect.name, _NAMES)
         return {row.ref: row for row in self._read(self._connection.execute(query, given.bind(refs)))}
 
     def of_run(self, run: RunId, *, folded: bool = False) -> Sequence[TaskRow]:
-        query = select(*_COLUMNS).where(tasks.c.run == run).order_by(tasks.c.n)
-        return self._select(query.where(_FOLDED) if folded else query)
+        return self._read(self._connection.execute(_OF_RUN.where(_FOLDED) if folded else _OF_RUN, {"run": run}))
 
     def output_length(self, run: RunId, numbers: range | None = None) -> int:
         query = select(func.sum(func.length(tasks.c.output))).where(tasks.c.run == run)
-        if numbers is not None:
+        if numbers is None:
+            query = query.where(~IS_REPLACED)
+        else:
             query = query.where(tasks.c.n >= numbers.start, tasks.c.n < numbers.stop)
         return int(self._connection.scalar(query) or 0)
 
@@ -89,11 +108,58 @@ class SqlTasks:
         return self._select(query.order_by(place, tasks.c.n).limit(limit))
 
     def counts_of_run(self, run: RunId) -> dict[str, int]:
-        query = select(tasks.c.state, func.count()).where(tasks.c.run == run).group_by(tasks.c.state)
+        query = select(tasks.c.state, func.count()).where(tasks.c.run == run, ~IS_REPLACED).group_by(tasks.c.state)
         return {state: number for state, number in self._connection.execute(query)}  # noqa: C416 - dict() of rows is not typed
+
+    def groups(self, run: RunId) -> dict[str, list[Count]]:
+        alike = (tasks.c.parent, _GROUP_POLICY, tasks.c.state)
+        query = select(*alike, func.count(), func.min(tasks.c.started_at), func.max(tasks.c.finished_at))
+        query = query.where(tasks.c.run == run, ~IS_REPLACED).group_by(*alike).order_by(func.min(tasks.c.n))
+        names = {one.n: one.name for one in self._connection.execute(_maps(run))}
+        found: dict[str, list[Count]] = {"": []}
+        for parent, policy, *count in self._connection.execute(query):
+            for group in sorted({"", names.get(parent, ""), *_groups_in(policy)}):
+                found.setdefault(group, []).append(Count(*count))
+        return found
+
+    def page(self, run: RunId, which: TaskFilter) -> tuple[Sequence[TaskRow], int | None]:
+        query = select(*_LISTED).where(tasks.c.run == run, ~IS_REPLACED).order_by(tasks.c.n).limit(which.limit + 1)
+        given: dict[str, Any] = {}
+        if which.group:
+            belongs, given = self._in_group(run, which.group)
+            query = query.where(belongs)
+        if which.states:
+            query = query.where(tasks.c.state.in_(sorted(which.states)))
+        if which.after is not None:
+            query = query.where(tasks.c.n > which.after)
+        if which.since is not None:
+            query = query.where(tasks.c.changed > which.since)
+        rows = self._connection.execute(query, given).all()
+        return self._read(rows[: which.limit]), rows[-2].n if len(rows) > which.limit else None
+
+    def _in_group(self, run: RunId, group: str) -> tuple[ColumnElement[bool], dict[str, Any]]:
+        """Return the condition that a task of a run belongs to a group, and its parameters."""
+        policies = self._connection.scalars(select(_GROUP_POLICY).where(tasks.c.run == run).distinct())
+        names_it, given = one_of(self._connection, tasks.c.policy, [p for p in policies if group in _groups_in(p)])
+        its_map = self._connection.scalar(_maps(run).where(tasks.c.name == group))
+        return names_it if its_map is None else or_(tasks.c.parent == its_map, names_it), given
+
+    def last_change(self, run: RunId) -> LastChange:
+        questions = (
+            select(func.max(tasks.c.changed)).where(tasks.c.run == run),
+            select(func.count()).where(tasks.c.run == run, tasks.c.parent.is_not(None), IS_REPLACED),
+            select(func.max(incarnations.c.number)),
+            select(runs.c.brought_back_at).where(runs.c.id == run),
+        )
+        number, *era = self._connection.execute(select(*(one.scalar_subquery() for one in questions))).one()
+        return LastChange(number or 0, " ".join(map(str, (run, *era))))
 
     def open_of_run(self, run: RunId, limit: int) -> Sequence[TaskRow]:
         return self._select(_light().where(tasks.c.run == run, tasks.c.state.in_(_OPEN)).limit(limit))
+
+    def begun_of_run(self, run: RunId, limit: int) -> Sequence[TaskRow]:
+        query = _light().where(tasks.c.run == run, tasks.c.state.in_(_BEGUN))
+        return self._select(query.order_by(tasks.c.n).limit(limit))
 
     def ready_of_run(self, run: RunId, limit: int) -> Sequence[TaskRow]:
         return self._select(_light().where(tasks.c.run == run, IS_READY).limit(limit))
@@ -121,6 +187,8 @@ class SqlTasks:
 
     def numbers_by_name(self, run: RunId, names: Collection[str]) -> dict[str, int]:
         query = select(tasks.c.name, tasks.c.n).where(tasks.c.run == run, tasks.c.name.in_(sorted(names)))
+        if any("[" in name for name in names):  # only items are replaced, and ticks ask for other tasks
+            query = query.where(~IS_REPLACED)
         return {name: n for name, n in self._connection.execute(query)}  # noqa: C416 - dict() of rows is not typed
 
     def needs_of_run(self, run: RunId) -> Sequence[tuple[int, int, str | None]]:
@@ -131,17 +199,15 @@ class SqlTasks:
         query = select(needs.c.upstream, needs.c.condition).where(needs.c.run == ref.run, needs.c.n == ref.n)
         return [(upstream, condition) for upstream, condition in self._connection.execute(query)]
 
+    def names_needed(self, ref: TaskRef) -> Sequence[str]:
+        needed = select(needs.c.upstream).where(needs.c.run == ref.run, needs.c.n == ref.n)
+        query = select(tasks.c.name).where(tasks.c.run == ref.run, tasks.c.n.in_(needed)).order_by(tasks.c.n)
+        return self._connection.scalars(query).all()
+
     def successors(self, refs: Collection[TaskRef]) -> Sequence[tuple[int, str | None, TaskRow]]:
         if not refs:
             return []
-        given = _refs(self._connection.dialect.name)
-        key = given.table.c
-        query = (
-            select(needs.c.upstream, needs.c.condition, *_COLUMNS)
-            .select_from(given.table)
-            .join(needs, and_(needs.c.run == key.run, needs.c.upstream == key.n))
-            .join(tasks, and_(tasks.c.run == needs.c.run, tasks.c.n == needs.c.n))
-        )
+        query, given = _successors(self._connection.dialect.name)
         rows = self._connection.execute(query, given.bind(refs)).all()
         tasks_of = {task.ref: task for task in self._read(row[2:] for row in rows)}
         return [(row[0], row[1], tasks_of[ref]) for row in rows if (ref := TaskRef(row.run, row.n)) in tasks_of]
@@ -149,11 +215,7 @@ class SqlTasks:
     def ends(self, refs: Collection[TaskRef]) -> dict[TaskRef, tuple[State, str | None]]:
         if not refs:
             return {}
-        given = _refs(self._connection.dialect.name)
-        key = given.table.c
-        query = select(tasks.c.run, tasks.c.n, tasks.c.state, tasks.c.output).join(
-            given.table, and_(tasks.c.run == key.run, tasks.c.n == key.n)
-        )
+        query, given = _by_refs(self._connection.dialect.name, ("run", "n", "state", "output"))
         rows = self._connection.execute(query, given.bind(refs))
         return {TaskRef(run, n): (State(state), output) for run, n, state, output in rows}
 
@@ -213,9 +275,43 @@ class SqlTasks:
         return found
 
 
+def _maps(run: RunId) -> Select[Any]:
+    """Select the numbers and names of the maps of a run."""
+    numbers = select(maps.c.n).where(maps.c.run == run)
+    return select(tasks.c.n, tasks.c.name).where(tasks.c.run == run, tasks.c.n.in_(numbers))
+
+
+def _groups_in(policy: str | None) -> Collection[str]:
+    """Return the groups that a policy names; a damaged one names none."""
+    try:
+        said = policy_of(policy or "{}")
+    except ValueError:
+        return ()
+    return (*said.groups, said.group or "")
+
+
 def _light() -> Select[Any]:
     """Select all columns but messages and outputs, which may be large; such rows come without them."""
     return select(*_LIGHT)
+
+
+@lru_cache  # to build a statement takes longer than to run it
+def _by_refs(dialect: str, names: tuple[str, ...]) -> tuple[Select[Any], Rows]:
+    given = _refs(dialect)
+    is_given = and_(tasks.c.run == given.table.c.run, tasks.c.n == given.table.c.n)
+    return select(*(tasks.c[name] for name in names)).join(given.table, is_given), given
+
+
+@lru_cache
+def _successors(dialect: str) -> tuple[Select[Any], Rows]:
+    given = _refs(dialect)
+    query = (
+        select(needs.c.upstream, needs.c.condition, *_COLUMNS)
+        .select_from(given.table)
+        .join(needs, and_(needs.c.run == given.table.c.run, needs.c.upstream == given.table.c.n))
+        .join(tasks, and_(tasks.c.run == needs.c.run, tasks.c.n == needs.c.n))
+    )
+    return query, given
 
 
 @lru_cache

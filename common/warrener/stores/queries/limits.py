@@ -1,0 +1,85 @@
+"""Limits, and the portions that schedulers have of them."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
+
+from sqlalchemy import ColumnElement, Connection, TextClause, delete, func, insert, select
+
+from warrener.lanes import Lane
+from warrener.rules.limits import Portion
+from warrener.store.limits import Holder, LimitRow, Standing
+from warrener.stores.rows import one_of
+from warrener.stores.tables import IS_IN_FLIGHT, IS_READY, deployment, limits, portions, tasks
+
+_HAS_LIMITS = tasks.c.lane.contains("@")
+_PORTION = tuple(portions.c[name] for name in Portion._fields)
+
+
+class SqlLimits:
+    """Queries over `limits` and `portions`."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+
+    def all(self) -> Sequence[LimitRow]:
+        rows = self._connection.execute(select(limits).order_by(limits.c.name))
+        return [LimitRow(row.name, row.most, row.by, row.reason, row.at) for row in rows]
+
+    def set(self, limit: LimitRow) -> None:
+        self.remove(limit.name)
+        values = {"name": limit.name, "most": limit.most, "by": limit.by, "reason": limit.reason, "at": limit.at}
+        self._connection.execute(insert(limits), values)
+
+    def remove(self, name: str) -> bool:
+        return bool(self._connection.execute(delete(limits).where(limits.c.name == name)).rowcount)
+
+    def standing(self) -> Sequence[Standing]:
+        return [*self._counted(IS_IN_FLIGHT, in_flight=True), *self._counted(IS_READY, in_flight=False)]
+
+    def in_flight(self, shards: Collection[int]) -> Sequence[Standing]:
+        return self._counted(IS_IN_FLIGHT, tasks.c.shard.in_(sorted(shards)), in_flight=True)
+
+    def _counted(self, *conditions: ColumnElement[bool] | TextClause, in_flight: bool) -> Sequence[Standing]:
+        query = select(tasks.c.lane, func.count()).where(*conditions, _HAS_LIMITS).group_by(tasks.c.lane)
+        return [Standing(line, in_flight, number) for line, number in self._connection.execute(query)]
+
+    def tasks(self, lines: Collection[Lane], limit: int, *, in_flight: bool) -> Sequence[Holder]:
+        since = tasks.c.ordered_at if in_flight else tasks.c.ready_at
+        order = (since,) if in_flight else (tasks.c.level, tasks.c.deadline_at, tasks.c.minus_path_s, since)
+        query = select(tasks.c.run, tasks.c.name, since).where(IS_IN_FLIGHT if in_flight else IS_READY)
+        among, given = one_of(self._connection, tasks.c.lane, lines)
+        rows = self._connection.execute(query.where(among).order_by(*order).limit(limit), given)
+        return [Holder(*row) for row in rows]
+
+    def turn(self) -> None:
+        self._connection.execute(select(deployment).with_for_update())  # SQLite has one writer anyway
+
+    def portions(self, names: Collection[str]) -> Mapping[str, Mapping[str, Portion]]:
+        found: dict[str, dict[str, Portion]] = defaultdict(dict)
+        among, given = one_of(self._connection, portions.c.name, names)
+        query = select(portions.c.name, portions.c.scheduler, *_PORTION).where(among)
+        for name, scheduler, *portion in self._connection.execute(query, given):
+            found[name][scheduler] = Portion(*portion)
+        return found
+
+    def keep(self, scheduler: str, portions_: Mapping[str, Portion]) -> None:
+        if not portions_:
+            return
+        among, given = one_of(self._connection, portions.c.name, portions_)
+        self._connection.execute(delete(portions).where(portions.c.scheduler == scheduler, among), given)
+        rows = [
+            {"name": name, "scheduler": scheduler, **one._asdict()}
+            for name, one in sorted(portions_.items())
+            if one.size or one.wanted
+        ]
+        if rows:
+            self._connection.execute(insert(portions), rows)
+
+    def leave(self, schedulers: Collection[str]) -> None:
+        self._connection.execute(delete(portions).where(portions.c.scheduler.not_in(sorted(schedulers))))
+
+    def of(self, scheduler: str) -> Mapping[str, Portion]:
+        query = select(portions.c.name, *_PORTION).where(portions.c.scheduler == scheduler)
+        return {name: Portion(*portion) for name, *portion in self._connection.execute(query)}

@@ -1,0 +1,66 @@
+"""What every store promises of limits and their portions; see warrener/store/limits.py."""
+
+from __future__ import annotations
+
+import asyncio
+
+from databases import DAY, NOW, RUN, Open, add, task_row
+from warrener.rules.limits import Portion
+from warrener.states import State
+from warrener.store import Store, Transaction
+from warrener.store.limits import Holder, LimitRow, Standing
+
+
+async def test_a_limit_takes_the_place_of_the_one_before(store: Store) -> None:
+    first, later = LimitRow("licence", 3, "anna", "", NOW), LimitRow("licence", 5, "ben", "more", NOW + DAY)
+    for row in (first, later):
+        await store.transact(lambda tx, row=row: tx.limits.set(row))  # type: ignore[misc]
+    assert await store.read(lambda tx: tx.limits.all()) == [later]
+    assert await store.transact(lambda tx: tx.limits.remove("licence"))
+    assert not await store.transact(lambda tx: tx.limits.remove("licence"))
+
+
+async def test_tasks_are_counted_by_their_limits(store: Store) -> None:
+    line = "licence,tape*2@job"
+    rows = [
+        task_row(RUN, 0, lane=line, state=State.RUNNING, ordered_at=NOW), task_row(RUN, 1, lane=line),
+        task_row(RUN, 2, lane=line, state=State.SUCCEEDED), task_row(RUN, 3),
+    ]  # fmt: skip
+    await add(store, *rows)
+    assert (rows[0].lane, rows[0].limits) == ("job", "licence,tape*2")
+    assert await store.read(lambda tx: tx.limits.standing()) == [Standing(line, True, 1), Standing(line, False, 1)]
+    assert await store.read(lambda tx: tx.limits.in_flight([1])) == [Standing(line, True, 1)]
+    assert not await store.read(lambda tx: tx.limits.in_flight([2]))
+    assert await store.read(lambda tx: tx.limits.tasks([line], 9, in_flight=True)) == [Holder(RUN, "t0", NOW)]
+    assert await store.read(lambda tx: tx.limits.tasks([line], 9, in_flight=False)) == [Holder(RUN, "t1", NOW)]
+    loaded = await store.read(lambda tx: tx.tasks.in_flight([1]))
+    assert [(row.lane, row.limits) for row in loaded] == [("job", "licence,tape*2")]
+
+
+async def test_portions_are_kept_by_scheduler(store: Store) -> None:
+    await store.transact(lambda tx: tx.limits.keep("a", {"x": Portion(2, 1, 0, 0), "y": Portion(0, 0, 3, 2)}))
+    await store.transact(lambda tx: tx.limits.keep("b", {"x": Portion(1, 1, 1, 1)}))
+    found = await store.read(lambda tx: tx.limits.portions(["x"]))
+    assert found == {"x": {"a": Portion(2, 1, 0, 0), "b": Portion(1, 1, 1, 1)}}
+    await store.transact(lambda tx: tx.limits.keep("a", {"x": Portion()}))
+    assert await store.read(lambda tx: tx.limits.of("a")) == {"y": Portion(0, 0, 3, 2)}
+    await store.transact(lambda tx: tx.limits.leave(["b"]))
+    assert await store.read(lambda tx: tx.limits.of("a")) == {}
+    assert await store.read(lambda tx: tx.limits.of("b")) == {"x": Portion(1, 1, 1, 1)}
+
+
+async def test_a_scheduler_can_have_portions_of_very_many_limits(store: Store) -> None:
+    portions = {f"writer:{n}": Portion(1, 1, 0, 0) for n in range(40_000)}
+    for _ in range(2):
+        await store.transact(lambda tx: tx.limits.keep("a", portions))
+    assert len(await store.read(lambda tx: tx.limits.portions(portions))) == len(portions)
+
+
+async def test_transactions_that_wait_for_their_turn_miss_no_change_of_a_portion(store: Store, opened: Open) -> None:
+    def take_one(tx: Transaction) -> None:
+        tx.limits.turn()
+        tx.limits.keep("a", {"x": Portion(tx.limits.of("a")["x"].size + 1, 0, 0, 0)})
+
+    await store.transact(lambda tx: tx.limits.keep("a", {"x": Portion(1, 0, 0, 0)}))
+    await asyncio.gather(*(one.transact(take_one) for one in (store, opened()) for _ in range(10)))
+    assert await store.read(lambda tx: tx.limits.of("a")) == {"x": Portion(21, 0, 0, 0)}
