@@ -10,8 +10,9 @@ from warrener.errors import InvalidWorkflow
 from warrener.states import State
 from warrener.values.json_text import Json
 from warrener.workflows.definition import Definition
+from warrener.workflows.mending.rescue import digests, done_in, rescued, still_done
+from warrener.workflows.mending.revision import with_all_added
 from warrener.workflows.planning import Plan, RunFacts
-from warrener.workflows.rescue import digests, done_in, still_done
 
 TASKS: dict[str, Any] = {
     "a": {"call": {"function": "demo.f", "args": {"x": "{{ params.x }}"}}},
@@ -114,3 +115,71 @@ def test_a_map_is_done_again_for_those_that_follow_its_items() -> None:
     assert still_done(plan(mended), kept).keys() == {"make", "use", "drop", "other"}
     mended = {**MADE, "new": {**CALL, "needs": ["make"]}}
     assert still_done(plan(mended), kept).keys() == {"list", "cut", "other"}
+
+
+def after(tasks: dict[str, Any], failed: str, mended: Any = None, outputs: Any = None, **top: Any) -> tuple[str, str]:
+    """Return the tasks of the run that follows a failed one, and those of them that are done."""
+
+    def planned(definition: Definition) -> Plan:
+        return definition.plan({}, run=RunFacts("r1", "me"))
+
+    written, outputs = {"workflow": "w", "tasks": tasks, **top}, outputs or {}
+    old = planned(Definition.parse(with_all_added(written, outputs)))
+    known = digests(old)
+    done = done_in(old, dict.fromkeys(known, State.SUCCEEDED) | {failed: State.FAILED}, known)
+    file = {"workflow": "w", "tasks": {name: {"digest": known[name], "output": outputs.get(name)} for name in done}}
+    new = rescued(Definition.parse({**written, "tasks": mended or tasks}), file, planned)
+    return "".join(new.definition.task_names), "".join(new.done)
+
+
+ADDING = {"a": {**CALL, "adds": True}, "b": {**CALL, "needs": [{"task": "a", "with_added": True}]}, "c": CALL}
+ADDED = {"a": {"tasks": {"x": {**CALL, "needs": ["c"]}, "y": ADDING["a"]}}, "y": {"tasks": {"z": CALL}}}
+
+
+def test_the_new_run_has_the_tasks_that_done_ones_added() -> None:
+    assert after(ADDING, "x", outputs=ADDED) == ("abcxyz", "acyz")
+    assert after(ADDING, "y", outputs=ADDED) == ("abcxy", "acx")
+
+
+def test_an_added_map_keeps_the_outputs_of_all_its_items() -> None:
+    outputs = {"a": {"tasks": {"x": {**CALL, "for_each": [1, 2]}}}, "x": ["x" * 40_000] * 2}
+    assert after(ADDING, "b", outputs=outputs) == ("abcx", "acx")
+
+
+def test_a_task_adds_anew_if_it_is_mended_or_its_tasks_fit_no_more() -> None:
+    mended = {**ADDING, "a": {"adds": True, "call": {"function": "demo.g"}}}
+    assert after(ADDING, "x", mended, ADDED) == ("abc", "c")
+    assert after(ADDING, "x", {"a": ADDING["a"], "b": ADDING["b"]}, ADDED) == ("ab", "")
+
+
+def job(needs: str = "", **more: Any) -> dict[str, Any]:
+    return {"needs": [*needs], "job": {"argv": ["true"], **more}}
+
+
+WRITES, FETCHES = job(outputs=["t"]), {"stage": [{"from": "https://example.org/t", "to": "t"}]}
+DELIVERS = {"stage": [{"from": "t", "to": "file:t"}]}
+
+
+@pytest.mark.parametrize(
+    ("tasks", "done"),
+    [
+        ({"a": WRITES, "b": job("a", inputs=["t"]), "z": job("a", inputs=["t"])}, "b"),
+        ({"a": CALL, "b": job("a", outputs=["t"]), "c": {**CALL, "needs": ["b"]}, "z": job("c", inputs=["t"])}, "a"),
+        ({"a": FETCHES, "b": job("a"), "z": job("b")}, ""),
+        ({"a": {"for_each": ["t"], "stage": [{"from": "file:t", "to": "{{ item }}"}]}, "z": job("a")}, ""),
+        ({"a": job(), "z": {**DELIVERS, "needs": ["a"]}}, ""),
+        ({"a": {"env": {}}, "b": job(environment="a"), "z": job("b", environment="a")}, "b"),
+        ({"a": CALL, "b": job("a", outputs=["t"]), "c": {**CALL, "cleanup": {"of": "a"}}, "z": job("b")}, ""),
+        ({"a": {**WRITES, "adds": True}, "b": {**CALL, "needs": ["a"]}, "z": job("a")}, ""),
+        ({"a": WRITES, "z": {**CALL, "needs": ["a"]}}, "a"),
+        ({"a": WRITES, "z": job("a", outputs=["u"])}, "a"),
+        ({"a": job(), "z": job("a")}, "a"),
+        ({"a": job(), "b": CALL, "z": {**CALL, "for_each": {"lines": "t", "made_by": "a"}}}, "b"),
+    ],
+)
+def test_a_task_runs_again_if_the_rest_may_need_its_files(tasks: dict[str, Any], done: str) -> None:
+    assert after(tasks, "z")[1] == done
+
+
+def test_a_closing_task_may_need_the_files_of_any_other() -> None:
+    assert after({"a": WRITES, "b": CALL, "z": DELIVERS}, "z", **{"finally": ["z"]})[1] == "b"
