@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     )
     from warrener.worker.functions.telling import last_progress, progress
     from warrener.worker.functions.worker import Worker
-    from warrener.workflows.builder import Task, Workflow
+    from warrener.workflows.python.builder import Task, Workflow
 
 __all__ = [
     "AsyncClient", "Client", "Conflict", "GatewayUnavailable", "InvalidSettings", "InvalidWorkflow", "NotFound",
@@ -41,9 +41,9 @@ _HOMES = {
     "AsyncClient": "warrener.client.on_asyncio",
     "Client": "warrener.client.blocking",
     "RunAsked": "warrener.client.views.runs",
-    "Task": "warrener.workflows.builder",
+    "Task": "warrener.workflows.python.builder",
     "Worker": "warrener.worker.functions.worker",
-    "Workflow": "warrener.workflows.builder",
+    "Workflow": "warrener.workflows.python.builder",
     **dict.fromkeys(("last_progress", "progress"), "warrener.worker.functions.telling"),
     **dict.fromkeys(
         (

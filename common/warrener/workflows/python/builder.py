@@ -17,16 +17,20 @@ import json
 from collections.abc import Iterable, Mapping
 from dataclasses import KW_ONLY, dataclass
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, NamedTuple
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 import yaml
 
 from warrener.errors import InvalidWorkflow
+from warrener.runs import SoFar
 from warrener.workflows.definition import Definition
-from warrener.workflows.reading.yaml import plain_value
-from warrener.workflows.references import Reference, step
+from warrener.workflows.python.references import Reference, step
+from warrener.workflows.reading.yaml import plain_value, read_workflow
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from warrener.values.json_text import Json
 
 
@@ -57,7 +61,7 @@ class Task:
     switch: Mapping[str, Any] | None = None
     workflow: Workflow | str | None = None
     params: Mapping[str, Any] | None = None
-    needs: Iterable[Task | Edge | str] = ()
+    needs: Iterable[Task | Edge | Mapping[str, Any] | str] = ()
     join: str | None = None
     when: Reference | str | bool | None = None
     recovers: bool | None = None
@@ -66,6 +70,7 @@ class Task:
     delay: timedelta | float | str | None = None
     approve: Mapping[str, Any] | bool | None = None
     adds: bool | None = None
+    added_by: str | None = None
     repeat: Mapping[str, Any] | None = None
     cleanup: Mapping[str, Any] | None = None
     undo: Mapping[str, Any] | None = None
@@ -82,6 +87,12 @@ class Task:
     expect: timedelta | float | str | None = None
     retry: Mapping[str, Any] | int | None = None
     on_lost: str | None = None
+    limits: Iterable[Mapping[str, Any] | str] | Mapping[str, Any] | str | None = None
+
+    def __repr__(self) -> str:
+        """Show the fields that were given, except `needs`: those would show all tasks before this one."""
+        given = (f"{name}={value!r}" for name, value in vars(self).items() if value is not None and name != "needs")
+        return f"Task({', '.join(given)})"
 
     @property
     def output(self) -> Reference:
@@ -92,6 +103,11 @@ class Task:
     def state(self) -> Reference:
         """The state in which the task ended, for tasks that name it in `needs`."""
         return Reference(f"tasks{step(self.name)}.state")
+
+    @property
+    def states(self) -> Reference:
+        """The states in which the items of a map ended, in their order."""
+        return Reference(f"tasks{step(self.name)}.states")
 
     @property
     def failed(self) -> Edge:
@@ -125,7 +141,7 @@ class Task:
     def fields(self) -> dict[str, Json]:
         """Return the fields of the task as YAML has them under its name."""
         said = {name: getattr(self, name) for name in _FIELDS}
-        needs = list(self.needs)
+        needs = self.needs if isinstance(self.needs, (str, Mapping)) else list(self.needs or ())
         return {name: _json(value) for name, value in said.items() if value is not None} | (
             {"needs": _json(needs)} if needs else {}
         )
@@ -134,7 +150,7 @@ class Task:
 _FIELDS = (
     "description", "join", "when", "recovers", "allow_failure", "for_each", "delay", "approve", "adds", "repeat",
     "cleanup", "undo", "abort_on", "decides", "group", "priority", "weight", "timeout", "lease", "grace", "deadline",
-    "expect", "retry", "on_lost", "env", "stage", "job", "call", "switch", "workflow", "params",
+    "expect", "retry", "on_lost", "limits", "added_by", "env", "stage", "job", "call", "switch", "workflow", "params",
 )  # fmt: skip
 
 
@@ -174,7 +190,7 @@ class Workflow:
         self.name = name
         self.params = _References("params", params or {})
         """References to the parameters, by name."""
-        self.run = _References("run", ("id", "logical_time", "owner", "workflow"))
+        self.run = _References("run", ("id", "logical_time", "owner", "workflow", *SoFar._fields))
         """References to the facts of a run."""
         self.item = Reference("item")
         """The item of a task with `for_each`, unless that gives it another name by `as`."""
@@ -185,6 +201,33 @@ class Workflow:
         self._defaults = defaults
         self._tasks: dict[str, Task] = {}
         self._closing: list[Task] = []
+        self._read: Mapping[str, Any] = {}  # for its order, its empty fields, and the workflows within it
+
+    def __repr__(self) -> str:
+        """Show its name, and how many tasks it has."""
+        return f"<Workflow {self.name}, tasks: {len(self._tasks):,}>"
+
+    @classmethod
+    def from_yaml(cls, path_or_text: Path | str) -> Self:
+        """Read a workflow from a file (a Path) or from its text, to build on it; raises InvalidWorkflow.
+
+        Written back, it has the same digest. The files that it names beside it become a part of it.
+        """
+        if isinstance(path_or_text, str) and "\n" not in path_or_text and path_or_text.endswith((".yaml", ".yml")):
+            raise InvalidWorkflow([f"a str is the text of a workflow; for a file, give Path({path_or_text[:200]!r})"])
+        read = read_workflow(path_or_text).definition
+        top = {name: value for name, value in read.items() if name not in ("workflow", "workflows", "tasks", "finally")}
+        workflow = cls(read["workflow"], **top)
+        workflow._read = read
+        for name, fields in read["tasks"].items():
+            workflow.task(name, **fields)
+        workflow.finally_(*(workflow.tasks[name] for name in read.get("finally", ())))
+        return workflow
+
+    @property
+    def tasks(self) -> Mapping[str, Task]:
+        """Its tasks by name."""
+        return MappingProxyType(self._tasks)
 
     def task(self, name: str, **fields: Any) -> Task:
         """Make a task (see `Task` for its fields) and add it."""
@@ -242,24 +285,31 @@ class Workflow:
         return name
 
     def definition(self) -> dict[str, Json]:
-        """Return the definition, as YAML has it."""
-        top = {name: _json(value) for name, value in self._top.items() if value}
+        """Return the definition, as YAML has it; raises InvalidWorkflow if two workflows within it share a name."""
+        return self._definition(())
+
+    def _definition(self, outer: tuple[Workflow, ...]) -> dict[str, Json]:
+        if self in outer:
+            raise InvalidWorkflow([f"workflows.{self.name}: runs itself in a circle; use repeat or for_each"])
+        top: dict[str, Json] = _json({**self._read, **{name: value for name, value in self._top.items() if value}})
         if self._defaults:
             top["defaults"] = _json(self._defaults)
-        if inner := self._inner_definitions():
+        if inner := self._inner_definitions((*outer, self)):
             top["workflows"] = inner
         if self._closing:
             top["finally"] = _json(self._closing)
-        return {**top, "tasks": {name: task.fields() for name, task in self._tasks.items()}}
+        read = top.get("tasks", {})
+        return {**top, "tasks": {name: read.get(name, {}) | task.fields() for name, task in self._tasks.items()}}
 
-    def _inner_definitions(self) -> dict[str, Json]:
+    def _inner_definitions(self, outer: tuple[Workflow, ...]) -> dict[str, Json]:
         """Return the workflows that the tasks run, and those that these run in turn."""
-        found: dict[str, Json] = {}
-        for task in self._tasks.values():
-            if isinstance(task.workflow, Workflow):
-                inner = task.workflow.definition()
-                found |= inner.pop("workflows", {})
-                found[inner.pop("workflow")] = inner
+        found: dict[str, Json] = _json(self._read.get("workflows", {}))
+        children = (task.workflow for task in self._tasks.values() if isinstance(task.workflow, Workflow))
+        for child in dict.fromkeys(children):
+            inner = child._definition(outer)  # noqa: SLF001 - of the same class
+            for name, body in (*inner.pop("workflows", {}).items(), (inner.pop("workflow"), inner)):
+                if repr(found.setdefault(name, body)) != repr(body):  # order counts, and 1 is not true
+                    raise InvalidWorkflow([f"workflows.{name}: two different workflows have this name; rename one"])
         return found
 
     def parse(self) -> Definition:

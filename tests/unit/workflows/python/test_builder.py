@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from datetime import timedelta
 
 import pytest
@@ -10,9 +11,11 @@ from hypothesis import strategies as st
 
 import warrener
 from warrener.errors import InvalidWorkflow
-from warrener.workflows.builder import Task, Workflow
+from warrener.workflows.fields.task_fields import TaskFields
+from warrener.workflows.fields.workflow import WorkflowTop
 from warrener.workflows.packed import rendered
 from warrener.workflows.planning import RunFacts
+from warrener.workflows.python.builder import Task, Workflow
 from warrener.workflows.reading.yaml import read_workflow
 
 YAML = """\
@@ -199,3 +202,60 @@ def test_the_number_of_the_attempt_is_a_reference():
     flow.task("a", job={"argv": ["solve", flow.attempt, f"solve-{flow.attempt}.log"]})
     (task,) = flow.parse().plan({}, run=RunFacts("0123456789abcdef", "ana")).tasks
     assert rendered(task.section, {}, attempt=2)["argv"] == ["solve", "2", "solve-2.log"]
+
+
+def test_a_job_in_python_names_its_program_as_in_yaml() -> None:
+    flow = Workflow("w", params={"steps": 10})
+    job = {"program": "gromacs", "args": ["mdrun", flow.params["steps"]], "target": "hpc", "options": {"qos": "long"}}
+    flow.task("t", job=job)
+    assert read_workflow(flow.to_yaml()).definition == flow.parse().definition
+    assert flow.parse().written[0].section["program"] == "gromacs"
+
+
+def test_every_field_of_yaml_can_be_said_in_python() -> None:
+    said = {name: [name] for name in TaskFields.model_fields}
+    assert Workflow("w").task("a", **said).fields() == said
+    by_methods = {"workflow", "tasks", "closing", "workflows"}
+    assert WorkflowTop.model_fields.keys() - by_methods == inspect.signature(Workflow).parameters.keys() - {"name"}
+
+
+def _running(name: str, *children: Workflow, command: str = "true") -> Workflow:
+    wf = Workflow(name)
+    wf.task("own", job={"argv": [command]})
+    for n, child in enumerate(children):
+        wf.task(f"child-{n}", workflow=child)
+    return wf
+
+
+def test_two_different_workflows_of_one_name_are_refused_at_any_depth() -> None:
+    one, other = _running("i"), _running("i", command="false")
+    for children in ([one, other], [one, _running("between", other)], [_running("i", one)]):
+        with pytest.raises(InvalidWorkflow, match=r"workflows\.i: two different workflows"):
+            _running("w", *children).definition()
+    assert list(_running("w", one, one, _running("i")).parse().children) == ["i"]
+
+
+def test_a_workflow_that_runs_itself_is_refused() -> None:
+    wf = Workflow("w")
+    wf.task("again", workflow=_running("i", wf))
+    with pytest.raises(InvalidWorkflow, match="runs itself"):
+        wf.parse()
+
+
+def test_a_workflow_of_yaml_keeps_its_empty_fields_and_can_be_built_on() -> None:
+    text = "{workflow: w, groups: {}, tasks: {a: {needs: [], timeout: null, for_each: [1], job: {argv: [x]}}}}"
+    wf = Workflow.from_yaml(text)
+    assert wf.parse().digest == read_workflow(text).digest
+    wf.call("demo.b", needs=[wf.tasks["a"].done], states=wf.tasks["a"].states)
+    assert [task.needs for task in wf.parse().written] == [(), (0,)]
+
+
+def test_the_name_of_a_file_in_place_of_yaml_is_told_from_a_wrong_workflow() -> None:
+    with pytest.raises(InvalidWorkflow, match=r"give Path\('plots.yaml'\)"):
+        Workflow.from_yaml("plots.yaml")
+
+
+def test_a_workflow_and_its_tasks_are_printed_briefly() -> None:
+    wf = Workflow("plots")
+    last = wf.task("b", needs=[wf.task("a", approve=True)], approve=True)
+    assert repr([wf, last]) == "[<Workflow plots, tasks: 2>, Task(name='b', approve=True)]"
