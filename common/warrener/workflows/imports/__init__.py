@@ -5,7 +5,6 @@ dagman/       workflows of HTCondor's DAGMan
 oozie/        workflows of Apache Oozie
 verdicts.py   what became of each line of such a file
 folder.py     the files of a workflow, all below one folder
-built.py      leaves out what this version cannot do yet
 names.py      names that are valid here
 stand_ins.py  jobs that stand for others, and words for their shells
 """

@@ -8,6 +8,7 @@ from enum import StrEnum
 
 from warrener.errors import InvalidWorkflow
 from warrener.files.folder import Line
+from warrener.values.json_text import Json
 from warrener.values.problems import Problem, printable, sentences
 
 
@@ -17,7 +18,6 @@ class Answer(StrEnum):
     YES = "yes"
     LEFT_OUT = "left out"  # nothing in the run's work depends on it
     PARTLY = "partly"
-    NOT_BUILT = "not built yet"
     NO = "no"
 
 
@@ -93,3 +93,13 @@ class Verdicts:
         """Raise InvalidWorkflow with all problems, if there are any."""
         if self._problems:
             raise InvalidWorkflow(sentences(self._problems, lambda path: str(path[0])))
+
+
+@dataclass(frozen=True, slots=True)
+class Imported:
+    """A translated workflow of another system, with what became of its lines."""
+
+    definition: dict[str, Json]
+    verdicts: Verdicts
+    counts: dict[str, int]
+    """How much there is of what, for people."""

@@ -17,9 +17,9 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from warrener.errors import InvalidWorkflow
 from warrener.values.problems import ENOUGH, Path, Problem, findings, join, meant, printable, sentences, show
-from warrener.workflows.builder import Workflow
 from warrener.workflows.graph.circles import find_circle, shown_circle
 from warrener.workflows.imports.names import task_names, workflow_name
+from warrener.workflows.python.builder import Workflow
 
 VERSION = "1.5"
 

@@ -8,7 +8,6 @@ from pathlib import Path
 
 from warrener.errors import Refused
 from warrener.files.folder import Folder
-from warrener.workflows.imports.built import leave_out_planned
 from warrener.workflows.imports.dagman.importing import ImportedDag, import_dag
 from warrener.workflows.imports.dagman.rescue import write_rescue
 from warrener.workflows.imports.names import task_names
@@ -28,7 +27,6 @@ def read_dag(file: str, folder: Path | None, rescue: Path | None, name: str | No
     root = folder or Path(file).parent
     inner = None if rescue is None else os.path.relpath(rescue, root)
     imported = import_dag(os.path.relpath(file, root), Folder(root, typed=str(root)), name=name, rescue=inner)
-    leave_out_planned(imported.definition, imported.uses, imported.verdicts)
     return Dag(file, imported)
 
 

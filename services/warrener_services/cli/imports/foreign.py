@@ -10,15 +10,14 @@ from typing import TYPE_CHECKING
 
 from warrener.errors import Refused
 from warrener.files.folder import Folder
-from warrener.workflows.imports.built import Imported
 from warrener.workflows.imports.oozie.importing import import_oozie
-from warrener.workflows.imports.verdicts import Answer, Verdict
+from warrener.workflows.imports.verdicts import Answer, Imported, Verdict
 
 if TYPE_CHECKING:
     from warrener.values.json_text import Json
 
 _MOST_NOTES = 1000
-_LOST = (Answer.PARTLY, Answer.NOT_BUILT, Answer.NO)
+_LOST = (Answer.PARTLY, Answer.NO)
 _COUNTED = {
     "nodes": "node", "actions": "action", "transitions": "transition", "edges": "edge", "retries": "retry",
 }  # fmt: skip
@@ -68,7 +67,7 @@ class Foreign:
                 say(str(verdict))
             found = Counter(verdict.answer for verdict in self.imported.verdicts)
             say_aside(f"{self._counted()}. {', '.join(f'{found[a]} {a}' for a in Answer if found[a])}.")
-        return 1 if self.lost(Answer.NO, Answer.NOT_BUILT) else 0
+        return 1 if self.lost(Answer.NO) else 0
 
     def _counted(self) -> str:
         counts = self.imported.counts
@@ -90,7 +89,7 @@ class Foreign:
 
     def check_whole(self) -> None:
         """Raise Refused if a run of this workflow would do something else than the original."""
-        lost = self.lost(Answer.NO, Answer.NOT_BUILT)
+        lost = self.lost(Answer.NO)
         if lost:
             first = f"{len(lost)} of its lines would be missing, the first is {lost[0]}"
             raise Refused(f"{self.file}: {first}. Write it with --output, look at it, and submit that file")

@@ -167,8 +167,8 @@ class Submission(NamedTuple):
 def _hand_on(made: Made, file: str, output: Path | None, submission: Submission | None) -> None:
     """Submit or write a workflow, once it is right."""
     from warrener.values.problems import join
-    from warrener.workflows.builder import as_yaml
     from warrener.workflows.definition import Definition
+    from warrener.workflows.python.builder import as_yaml
     from warrener_services.cli.runs.submit import submit_definition
 
     definition = Definition.parse(

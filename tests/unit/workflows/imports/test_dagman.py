@@ -14,7 +14,6 @@ from growth import grows_too_fast
 from warrener.errors import InvalidWorkflow
 from warrener.files.folder import Folder
 from warrener.workflows.definition import Definition
-from warrener.workflows.imports.built import leave_out_planned
 from warrener.workflows.imports.dagman.importing import ImportedDag, import_dag
 
 SUB = "executable = /bin/echo\narguments = $(word)\nqueue\n"
@@ -120,6 +119,17 @@ def test_a_sub_dag_that_is_made_later_is_named(folder: Path) -> None:
     assert "there is no file 'later.dag'; if a PRE script makes it, import the DAG after that" in verdict
 
 
+def test_what_the_node_of_a_sub_dag_loses_is_said_by_line(folder: Path) -> None:
+    text = "SUBDAG EXTERNAL A s.dag\nRETRY A 1 UNLESS-EXIT 2\nPRIORITY A 5\nABORT-DAG-ON A 0\nSCRIPT PRE A x $SUCCESS"
+    found = judged(translated(folder, text, s_dag="JOB B a.sub"))
+    assert [line.split(": ")[1] for line in found] == ["partly", "partly", "no", "partly"]
+
+
+def test_the_workflows_for_scripts_around_sub_dags_are_bounded(folder: Path) -> None:
+    nodes = "".join(f"SUBDAG EXTERNAL n{n} s.dag\n" for n in range(100))
+    assert "more than 100 workflows" in problems(folder, f"{nodes}SCRIPT PRE ALL_NODES x", s_dag="JOB B a.sub")[0]
+
+
 def test_a_done_node_waits_for_nobody(folder: Path) -> None:
     found = task(folder, "JOB A a.sub\nJOB B gone.sub DONE\nPARENT A CHILD B", "B")
     assert found == {"job": {"argv": ["true"]}}
@@ -161,7 +171,6 @@ def test_a_job_gets_its_arguments_to_the_letter(folder: Path, written: str, word
     (folder / "print.sh").chmod(0o700)
     dag = translated(folder, "JOB A b.sub", b_sub=sub.replace("/usr/bin/printf", "print.sh"))
     assert run(folder, dag.definition["tasks"]["A"]["job"]).split("\n")[:-1] == words
-    leave_out_planned(dag.definition, dag.uses, dag.verdicts)
     Definition.parse(dag.definition)
 
 

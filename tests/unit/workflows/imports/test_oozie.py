@@ -18,8 +18,8 @@ from warrener.files.folder import Folder
 from warrener.runs import RunState
 from warrener.states import State
 from warrener.workflows.definition import Definition
-from warrener.workflows.imports.built import Imported
 from warrener.workflows.imports.oozie.importing import import_oozie
+from warrener.workflows.imports.verdicts import Imported
 
 SHELL = "<shell><exec>true</exec></shell>"
 END = '<kill name="kill"><message>no</message></kill><end name="end"/>'
@@ -76,7 +76,6 @@ def test_an_end_on_the_path_of_a_fork_ends_the_run_and_is_named(folder: Path) ->
     run = run_imported(rig, found.definition, frozenset("a"))
     assert succeeded(rig, run)
     assert rig.states(run)["c"] in (State.CANCELLED, State.UPSTREAM_FAILED)
-    rig.close()
 
 
 def test_a_kill_ends_what_runs_beside_it(folder: Path) -> None:
@@ -85,7 +84,6 @@ def test_a_kill_ends_what_runs_beside_it(folder: Path) -> None:
     assert found.definition["tasks"]["kill"]["abort_on"] == {"exit": 1, "as": "failed"}
     rig = Rig()
     assert rig.run(run_imported(rig, found.definition, frozenset("a"))).state == RunState.FAILED
-    rig.close()
 
 
 @pytest.mark.parametrize(
@@ -300,3 +298,25 @@ def test_the_time_of_an_import_grows_with_its_nodes(folder: Path) -> None:
         translated(folder, text + '<join name="k" to="end"/>', start="f")
 
     assert not grows_too_fast(wide, 100, 400)
+
+
+@pytest.mark.parametrize(
+    ("end", "deadline"),
+    [("30", "30m"), ("${2 * HOURS}", "120m"), ("${n}", "365m"), ("${n * DAYS}", "525600m"), ("${x}", None),
+     ("999999999", None)],
+)  # fmt: skip
+def test_the_end_of_an_sla_becomes_a_deadline(folder: Path, end: str, deadline: str | None) -> None:
+    sla = f'\n<s:info xmlns:s="uri:oozie:sla:0.2"><s:should-end>{end}</s:should-end></s:info>\n'
+    found = translated(folder, action(body=SHELL + sla), top=sla, properties="n=365")
+    Definition.parse(found.definition)
+    assert found.definition["tasks"]["a"].get("deadline") == deadline
+    assert found.definition.get("defaults", {}).get("deadline") == deadline
+    assert sum("<should-end>" in line for line in judged(found)) == 2
+
+
+def test_a_decision_waits_for_a_person_and_a_node_without_a_task_says_that_it_cannot(folder: Path) -> None:
+    choice = '<decision name="d"><switch><case to="a">true</case><default to="end"/></switch></decision>\n'
+    found = translated(folder, choice, action(), start="d", properties="oozie.suspend.on.nodes=d,end")
+    Definition.parse(found.definition)
+    assert found.definition["tasks"]["d"]["approve"] is True
+    assert "this end has no task that could wait" in judged(found)[0]

@@ -14,9 +14,8 @@ from tokens import Walk, ran, run_imported, succeeded
 from warrener.errors import InvalidWorkflow
 from warrener.files.folder import Folder
 from warrener.workflows.definition import Definition
-from warrener.workflows.imports.built import Imported
 from warrener.workflows.imports.oozie.importing import import_oozie
-from warrener.workflows.imports.verdicts import Answer
+from warrener.workflows.imports.verdicts import Answer, Imported
 
 FILES = Path(__file__).parent / "oozie"
 ADVANCED = "oozie-to-airflow/advancedflow-workflow.xml"
@@ -73,7 +72,6 @@ def test_runs_end_as_in_oozie_whatever_fails(name: str) -> None:
         if not walk.killed:
             assert ran(rig, run) & {*actions} == walk.ran, failing
         rig.check()
-        rig.close()
 
 
 def test_all_errors_of_a_file_are_told_with_their_lines() -> None:

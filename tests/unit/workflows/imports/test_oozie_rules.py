@@ -96,4 +96,3 @@ def test_any_run_ends_as_in_oozie(tmp_path_factory: pytest.TempPathFactory, case
     if not walk.killed:
         assert {name for name in ran(rig, run) if name.startswith("a")} == walk.ran
     rig.check()
-    rig.close()

@@ -28,7 +28,7 @@ LEFT_OUT = {
     "JOBSTATE_LOG": f"{_ABOUT_DAGMAN}; `warrener status` shows the states",
     "NODE_STATUS_FILE": f"{_ABOUT_DAGMAN}; `warrener status --json` shows the states",
     "SET_JOB_ATTR": _ABOUT_DAGMAN,
-    "SAVE_POINT_FILE": "every run can be taken up again: `warrener retry`",
+    "SAVE_POINT_FILE": "every run can be taken up again at any task: `warrener rerun RUN --from TASK`",
 }
 """Commands without which the work is the same, each with the reason."""
 

@@ -42,6 +42,11 @@ class Placed:
         """Tell whether nothing of it is left to do."""
         return self.rescued or self.node.done or self.dag.of(self.node, "DONE", bool) is not None
 
+    @property
+    def sub_dag(self) -> Dag | None:
+        """The DAG that it runs; None if its task is a job."""
+        return None if self.node.noop else self.node.dag
+
     def variable_before(self, name: str) -> str | None:
         """Return a variable that its description finds at its first line."""
         variable = self.dag.variable(self.node, name)

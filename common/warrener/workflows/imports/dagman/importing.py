@@ -9,14 +9,13 @@ from warrener.errors import InvalidWorkflow
 from warrener.files.folder import Folder, Unreadable
 from warrener.values.json_text import Json
 from warrener.values.problems import printable
-from warrener.workflows.imports.built import Imported
 from warrener.workflows.imports.dagman.dag import Sort
 from warrener.workflows.imports.dagman.graph import Graph, put_together
 from warrener.workflows.imports.dagman.reading import DagReader
 from warrener.workflows.imports.dagman.rescue import apply_rescue
 from warrener.workflows.imports.dagman.translation import Translation
 from warrener.workflows.imports.names import workflow_name
-from warrener.workflows.imports.verdicts import Verdicts
+from warrener.workflows.imports.verdicts import Imported, Verdicts
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,9 +46,7 @@ def import_dag(file: str, folder: Folder, *, name: str | None = None, rescue: st
     definition: dict[str, Json] = {"workflow": name or workflow_name(PurePosixPath(file).stem, "dag")}
     if translation.workflows:
         definition["workflows"] = translation.workflows
-    return ImportedDag(
-        definition=definition | tasks, verdicts=verdicts, counts=_counts(graph), uses=translation.uses, graph=graph
-    )
+    return ImportedDag(definition=definition | tasks, verdicts=verdicts, counts=_counts(graph), graph=graph)
 
 
 def _counts(graph: Graph) -> dict[str, int]:

@@ -11,7 +11,7 @@ from warrener.files.folder import Line
 from warrener.values.json_text import Json
 from warrener.values.problems import printable
 from warrener.workflows.imports.dagman import macros
-from warrener.workflows.imports.dagman.dag import Script, below
+from warrener.workflows.imports.dagman.dag import Script, Sort, below
 from warrener.workflows.imports.dagman.description import Description
 from warrener.workflows.imports.dagman.graph import Placed
 from warrener.workflows.imports.dagman.macros import expand, is_known, quoted, strange
@@ -25,11 +25,20 @@ FOLDER = "DAG_FOLDER"
 """The variable with the folder of the DAG, and `params.folder` its value."""
 
 FOLDER_ENV: dict[str, Json] = {FOLDER: "{{ params.folder }}"}
+FINAL_ENV: dict[str, Json] = {
+    "DAG_STATUS": "{{ 3 if run.aborted else 4 if run.cancelled else 2 if run.failed else 0 }}",
+    "DAG_FAILED_COUNT": "{{ run.failed }}",
+}
+"""How the run went, in DAGMan's numbers, for the FINAL node."""
+_ONLY_DAGMAN = frozenset({
+    "$NODE_COUNT", "$QUEUED_COUNT", "$DONE_COUNT", "$FUTILE_COUNT", "$JOB_COUNT", "$JOB_ABORT_COUNT", "$SUCCESS",
+    "$EXIT_CODES", "$EXIT_CODE_COUNTS",
+})  # fmt: skip
 _UNIVERSES = {"", "vanilla", "local", "scheduler", "5", "7", "12"}
 _MARKS = {
     "retry": macros.RETRY, "cluster": macros.JOB, "clusterid": macros.JOB, "dagmanjobid": macros.RUN,
     "process": "0", "procid": "0", "node": "0", "step": "0", "dollar": "$",
-    "dag_status": "$DAG_STATUS", "failed_count": "$FAILED_COUNT",
+    "dag_status": macros.STATUS, "failed_count": macros.FAILED,
 }  # fmt: skip
 _SIZE = re.compile(r"([0-9]{1,15})\s*(?:([kmgt])i?)?b?", re.IGNORECASE)
 _SIZES = {"request_memory": ("memory", "M"), "request_disk": ("disk", "K")}
@@ -87,7 +96,7 @@ class JobWriter:
             return ""
         if foreign := strange(value):
             self.verdicts.judge(line, Answer.NO, f"only HTCondor can fill in {foreign}; it stays as it is written")
-        return value.strip()
+        return _as_known(value.strip(), self.placed, line, self.verdicts)
 
     def _look_up(self, name: str) -> str | None:
         placed = self.placed
@@ -149,20 +158,31 @@ def write_script(script: Script, placed: Placed, line: Line, verdicts: Verdicts)
     retries = placed.retries()
     has_pre = placed.dag.of(placed.node, "PRE", Script) is not None
     known = {
-        "$JOB": placed.name, "$RETRY": macros.RETRY, "$RETURN": macros.RETURN, "$JOBID": macros.JOB,
+        "$JOB": placed.name, "$RETRY": macros.RETRY, "$JOBID": macros.JOB, "$CLUSTERID": macros.JOB,
+        "$NODE": placed.name, "$DAGID": macros.RUN, "$DAG_STATUS": macros.STATUS, "$FAILED_COUNT": macros.FAILED,
+        "$RETURN": macros.DAG_RETURN if placed.sub_dag else macros.RETURN,
         "$MAX_RETRIES": str(retries[1].times if retries else 0), "$PRE_SCRIPT_RETURN": "0" if has_pre else "-1",
     }  # fmt: skip
     program, *words = script.command.split()
-    if foreign := strange(script.command):
+    if foreign := strange(script.command) or min(_ONLY_DAGMAN.intersection(words), default=""):
         verdicts.judge(line, Answer.PARTLY, f"only DAGMan can fill in {foreign}; it stays as it is written")
     folder = placed.node.folder
-    command = " ".join([_program(program, folder, folder), *(quoted(known.get(word, word)) for word in words)])
+    words = [_as_known(known.get(word, word), placed, line, verdicts) for word in words]
+    command = " ".join([_program(program, folder, folder), *map(quoted, words)])
     if script.again is None:
         return f"{_enter(folder)}\nexec {command}\n"
     code, pause_s = script.again
     verdicts.judge(line, Answer.PARTLY, "the task keeps its slot while the script is deferred")
     again = f'while {command}; code=$?; test "$code" = {as_in_shells(code)}; do sleep {pause_s}; done'
     return f'{_enter(folder)}\n{again}\nexit "$code"\n'
+
+
+def _as_known(text: str, placed: Placed, line: Line, verdicts: Verdicts) -> str:
+    """Return a text with what its node knows of the run: before the FINAL node, all seems well."""
+    if placed.node.sort is Sort.FINAL or (macros.STATUS not in text and macros.FAILED not in text):
+        return text
+    verdicts.judge(line, Answer.PARTLY, "only the FINAL node learns DAG_STATUS and FAILED_COUNT; for others they are 0")
+    return text.replace(macros.STATUS, "0").replace(macros.FAILED, "0")
 
 
 def as_in_shells(code: int) -> int:

@@ -16,16 +16,19 @@ MAX_VALUE = 64 * 1024
 """How many characters a value may have with all its macros."""
 _ROUNDS = 32
 
-RETRY, JOB, RUN, RETURN = "\x01", "\x02", "\x03", "\x04"
+RETRY, JOB, RUN, RETURN, DAG_RETURN, STATUS, FAILED = map(chr, range(1, 8))
 _AT_RUN_TIME = {
     RETRY: '"$((WARRENER_ATTEMPT - 1))"',
     JOB: '"$WARRENER_RUN.$WARRENER_TASK"',
     RUN: '"$WARRENER_RUN"',
     RETURN: '"$WARRENER_MAIN_EXIT"',
+    DAG_RETURN: '"$DAG_RETURN"',
+    STATUS: '"$DAG_STATUS"',
+    FAILED: '"$DAG_FAILED_COUNT"',
 }
-_MARK = re.compile("([\x01-\x04])")
+_MARK = re.compile("([\x01-\x07])")
 _INNERMOST = re.compile(r"(?<!\$)\$\(([^()$]*)\)")
-_STRANGE = re.compile(r"\$\$\([^()]{0,40}\)?|\$[A-Za-z]{1,40}\([^()]{0,40}\)?|\$(?:DAG_STATUS|FAILED_COUNT)")
+_STRANGE = re.compile(r"\$\$\([^()]{0,40}\)?|\$[A-Za-z]{1,40}\([^()]{0,40}\)?")
 
 LookUp = Callable[[str], str | None]
 """Returns the value of a macro, by its name in small letters; None if there is none."""

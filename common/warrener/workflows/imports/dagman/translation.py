@@ -1,4 +1,4 @@
-"""The graph of a DAG becomes a definition, in the words of the whole language, also those that are only planned."""
+"""The graph of a DAG becomes a definition."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ from pathlib import PurePosixPath
 from warrener.errors import InvalidWorkflow
 from warrener.files.folder import Folder, Line, Missing, Unreadable
 from warrener.values.json_text import Json
-from warrener.values.problems import Path, printable
+from warrener.values.problems import printable
 from warrener.workflows.fields.policy import DEFAULT_PRIORITY
-from warrener.workflows.fields.workflow import MAX_BYTES
-from warrener.workflows.imports.built import Use
+from warrener.workflows.fields.workflow import MAX_BYTES, MAX_WORKFLOWS
 from warrener.workflows.imports.dagman.dag import Abort, Dag, Retries, Script, Sort, below
 from warrener.workflows.imports.dagman.description import Description, read_description
 from warrener.workflows.imports.dagman.graph import Graph, Placed, category_of, put_together
-from warrener.workflows.imports.dagman.jobs import FOLDER_ENV, JobWriter, as_in_shells, write_script
+from warrener.workflows.imports.dagman.jobs import FINAL_ENV, FOLDER_ENV, JobWriter, as_in_shells, write_script
 from warrener.workflows.imports.dagman.priorities import LEVELS, levels
 from warrener.workflows.imports.dagman.statements import Block, numbered
+from warrener.workflows.imports.dagman.sub_dags import between_scripts, judge_sub_dag, running
 from warrener.workflows.imports.names import free_name, task_names, workflow_name
 from warrener.workflows.imports.stand_ins import NOTHING, stand_in
 from warrener.workflows.imports.verdicts import MAX_LINES, Answer, Verdicts
@@ -29,13 +29,12 @@ _USUAL_CAUSES = ("exit", "error", "timeout", "stage", "env")
 
 @dataclass
 class Translation:
-    """Translates the DAGs of one import. `uses` lists the planned words that the definitions need."""
+    """Translates the DAGs of one import."""
 
     folder: Folder
     verdicts: Verdicts
-    uses: list[Use] = field(default_factory=list)
     workflows: dict[str, Json] = field(default_factory=dict)
-    """The definitions of sub-DAGs, by name."""
+    """The definitions of sub-DAGs, and of their nodes with scripts, by name."""
     _bytes_left: int = MAX_BYTES
     _lines_left: int = 5 * MAX_LINES
     _names: dict[int, str] = field(default_factory=dict)
@@ -43,17 +42,29 @@ class Translation:
     _lines: dict[tuple[str, int], Block | None] = field(default_factory=dict)
     _descriptions: dict[tuple[str, int], Description] = field(default_factory=dict)
 
-    def workflow(self, graph: Graph, path: Path = ()) -> dict[str, Json]:
-        """Return the definition of a graph without its name; it will stand at `path`."""
-        return _Tasks(self, graph, path).definition()
+    def workflow(self, graph: Graph) -> dict[str, Json]:
+        """Return the definition of a graph without its name."""
+        return self._with_folder(_Tasks(self, graph).definition())
 
     def sub_dag(self, dag: Dag) -> str:
         """Return the name of a sub-DAG among `workflows`; each DAG is translated once."""
         if id(dag) not in self._names:
-            name = free_name(workflow_name(PurePosixPath(dag.file).stem, "dag"), {*self._names.values()})
-            self._names[id(dag)] = name
-            self.workflows[name] = self.workflow(put_together(dag, self.verdicts), ("workflows", name))
+            definition = _Tasks(self, put_together(dag, self.verdicts)).definition()
+            self._names[id(dag)] = self.add(PurePosixPath(dag.file).stem, definition)
         return self._names[id(dag)]
+
+    def add(self, wanted: str, definition: dict[str, Json]) -> str:
+        """Add a definition to `workflows` and return its name; raises InvalidWorkflow if there are too many."""
+        if len(self.workflows) >= MAX_WORKFLOWS:
+            says = f"its sub-DAGs, and their nodes with scripts, make more than {MAX_WORKFLOWS} workflows"
+            raise InvalidWorkflow([f"{says}: put some of them in with SPLICE"])
+        name = free_name(workflow_name(wanted, "dag"), self.workflows)
+        self.workflows[name] = self._with_folder(definition)
+        return name
+
+    def _with_folder(self, definition: dict[str, Json]) -> dict[str, Json]:
+        folder = {"type": "string", "default": str(self.folder.path), "description": "The folder of the DAG"}
+        return {"params": {"folder": folder}, **definition}
 
     def count(self, *scripts: str) -> None:
         """Count what was written; raises InvalidWorkflow once it is more than a workflow may have."""
@@ -95,8 +106,8 @@ class Translation:
 class _Tasks:
     """Writes the tasks of one graph."""
 
-    def __init__(self, whole: Translation, graph: Graph, path: Path) -> None:
-        self._whole, self._graph, self._path = whole, graph, path
+    def __init__(self, whole: Translation, graph: Graph) -> None:
+        self._whole, self._graph = whole, graph
         self._verdicts = whole.verdicts
         self._names = task_names(node.name for node in graph.nodes)
         self._lost: set[str] = set()
@@ -105,19 +116,14 @@ class _Tasks:
         self._groups = task_names(dict.fromkeys(said[1] for node in graph.nodes if (said := _category(node))))
 
     def definition(self) -> dict[str, Json]:
-        folder = {"type": "string", "default": str(self._whole.folder.path), "description": "The folder of the DAG"}
         tasks = {self._names[node.name]: self._task(node) for node in self._graph.nodes}
-        definition: dict[str, Json] = {"params": {"folder": folder}}
+        definition: dict[str, Json] = {}
         if limits := self._limits():
             definition["groups"] = limits
         final = next((node for node in self._graph.nodes if node.node.sort is Sort.FINAL), None)
         if final:
             definition["finally"] = [self._names[final.name]]
-            self._use("finally", final.node.line, ("finally",))
         return {**definition, "tasks": tasks}
-
-    def _use(self, word: str, line: Line, path: Path, instead: Json = None) -> None:
-        self._whole.uses.append(Use(word, (*self._path, *path), line, instead))
 
     # ── one task ────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -132,11 +138,8 @@ class _Tasks:
             return {**task, "job": dict(NOTHING)}
         self._policy(placed, task)
         if node.sort is Sort.FINAL:
-            self._final(placed, task)
-        task |= self._work(placed)
-        self._scripts(placed, task)
-        self._whole.count(*_shells(task))
-        return task
+            task["decides"] = True
+        return task | (self._sub_dag(placed, placed.sub_dag) if placed.sub_dag else self._job(placed))
 
     def _needs(self, placed: Placed) -> list[Json]:
         needs: list[Json] = []
@@ -145,33 +148,28 @@ class _Tasks:
             if weak:
                 reason = "a parent that could not run holds its child back, too"
                 self._verdicts.judge(weak, Answer.PARTLY, reason)
-                self._use("on", weak, ("tasks", self._names[placed.name], "needs", len(needs)), parent)
             needs.append({"task": parent, "on": "done"} if weak else parent)
         return needs
 
     def _policy(self, placed: Placed, task: dict[str, Json]) -> None:
         """Add the priority, the group, the retries and the exit code that ends the run."""
-        place: Path = ("tasks", self._names[placed.name])
         level = self._levels.get(_priority(placed)[1], DEFAULT_PRIORITY)
         if level != DEFAULT_PRIORITY:
             task["priority"] = level
         category = _category(placed)
         if category:
             task["group"] = self._groups[category[1]]
-            self._use("group", category[0], (*place, "group"))
         if retries := placed.retries():
             self._retry(*retries, placed, task)
-        if abort := placed.dag.of(placed.node, "ABORT", Abort):
+        if not placed.sub_dag and (abort := placed.dag.of(placed.node, "ABORT", Abort)):
             line, (code, returns) = abort
             succeeds = (code if returns is None else returns) == 0
             if returns is not None and returns > 1:
                 self._verdicts.judge(line, Answer.PARTLY, f"the run fails, and nobody learns the code {returns}")
             task["abort_on"] = {"exit": as_in_shells(code), "as": "succeeded" if succeeds else "failed"}
-            self._use("abort_on", line, (*place, "abort_on"))
 
     def _retry(self, line: Line, retries: Retries, placed: Placed, task: dict[str, Json]) -> None:
         """Add the retries: DAGMan tries a node again whichever of its parts failed, so `on` names the scripts."""
-        place: Path = ("tasks", self._names[placed.name], "retry")
         count = min(retries.times, MOST_RETRIES)
         if count < retries.times:
             self._verdicts.judge(line, Answer.PARTLY, f"a task is tried again at most {MOST_RETRIES} times")
@@ -183,69 +181,58 @@ class _Tasks:
             "after": placed.dag.of(placed.node, "POST", Script),
         }
         for word, script in scripts.items():
-            if script and placed.node.sort is not Sort.SUBDAG:
+            if script and not placed.sub_dag:
                 retry["on"] = [*retry.get("on", _USUAL_CAUSES), word]
-                self._use(word, script[0], (*place, "on"))
-        if retries.unless:
+        if retries.unless and not placed.sub_dag:
             retry["not_on"] = [f"exit:{as_in_shells(retries.unless)}"]
-            self._use("not_on", line, (*place, "not_on"))
         task["retry"] = count if len(retry) == 1 else retry
 
-    def _scripts(self, placed: Placed, task: dict[str, Json]) -> None:
-        """Add the scripts: to the job, or to the task if its work is a workflow."""
-        place: Path = ("tasks", self._names[placed.name])
-        job = task.get("job")
-        if job is not None:
-            place = (*place, "job")
+    def _scripts(self, placed: Placed) -> dict[str, Json]:
+        """Return the scripts of a node, as the parts `before` and `after` of a job."""
+        parts: dict[str, Json] = {}
+        skip = placed.dag.of(placed.node, "PRE_SKIP", int)
         for key, word in _PARTS.items():
             said = placed.dag.of(placed.node, key, Script)
             if not said:
                 continue
             line, script = said
-            part: dict[str, Json] = {"shell": write_script(script, placed, line, self._verdicts)}
+            parts[word] = {"shell": write_script(script, placed, line, self._verdicts)}
             if word == "after" and placed.name in self._lost:
                 self._verdicts.judge(line, Answer.PARTLY, "it does not decide: a task without its job must fail")
             elif word == "after":
-                part["decides"] = True
-            elif skip := placed.dag.of(placed.node, "PRE_SKIP", int):
-                part["skip_exit"] = skip[1]
-                self._use("before", skip[0], (*place, word))
-            if job is None:
-                task[word] = {**part, "env": dict(FOLDER_ENV)}
-                self._use(f"workflow.{word}", line, (*place, word))
-            else:
-                job[word] = part
-                job.setdefault("env", dict(FOLDER_ENV))
-                self._use(word, line, (*place, word))
+                parts[word]["decides"] = True
+            elif skip:
+                parts[word]["skip_exit"] = skip[1]
         if hold := placed.dag.of(placed.node, "HOLD", Script):
             self._verdicts.judge(hold[0], Answer.NO, "no job is put on hold here")
-        skip = placed.dag.of(placed.node, "PRE_SKIP", int)
-        if skip and not placed.dag.of(placed.node, "PRE", Script):
+        if skip and "before" not in parts:
             self._verdicts.judge(skip[0], Answer.LEFT_OUT, "the node has no PRE script")
+        return parts
 
-    def _final(self, placed: Placed, task: dict[str, Json]) -> None:
-        """Let the outcome of the FINAL node be that of the run; without `finally` it follows the last tasks."""
-        place: Path = ("tasks", self._names[placed.name])
-        task["decides"] = True
-        self._use("finally", placed.node.line, (*place, "decides"))
-        ends: list[Json] = [
-            self._names[n.name] for n in self._graph.nodes if not n.leads_on and n.node.sort is not Sort.FINAL
-        ]
-        self._use("finally", placed.node.line, (*place, "needs"), ends or None)
+    def _sub_dag(self, placed: Placed, dag: Dag) -> dict[str, Json]:
+        """Return the work of a node that runs a sub-DAG, with its scripts."""
+        judge_sub_dag(placed, self._verdicts)
+        name = self._whole.sub_dag(dag)
+        if parts := self._scripts(placed):
+            self._whole.count(*_shells(parts))
+            name = self._whole.add(f"node {placed.name}", between_scripts(name, parts))
+        return running(name)
 
-    def _work(self, placed: Placed) -> dict[str, Json]:
-        """Return the work of a node: its job, or the workflow of its sub-DAG."""
+    def _job(self, placed: Placed) -> dict[str, Json]:
+        """Return the work of a node that runs a job, with its scripts."""
+        job = self._command(placed)
+        if parts := self._scripts(placed):
+            job |= {"env": FOLDER_ENV | job.get("env", {}), **parts}
+        if placed.node.sort is Sort.FINAL and "env" in job:
+            job["env"] |= FINAL_ENV
+        self._whole.count(*_shells(job))
+        return {"job": job}
+
+    def _command(self, placed: Placed) -> dict[str, Json]:
+        """Return the job of a node without its scripts."""
         node = placed.node
-        place: Path = ("tasks", self._names[placed.name])
         if node.noop:
-            return {"job": dict(NOTHING)}
-        if node.sort is Sort.SUBDAG and node.dag:
-            missing = stand_in(f"{placed.name}: this version has no workflows within workflows")
-            self._use("workflow", node.line, (*place, "job"), missing)
-            self._use("workflow", node.line, (*place, "workflow"))
-            self._whole.uses.append(Use("workflow", ("workflows",), node.line))
-            self._use("workflow", node.line, (*place, "params"))
-            return {"workflow": self._whole.sub_dag(node.dag), "params": {"folder": "{{ params.folder }}"}}
+            return dict(NOTHING)
         description = self._whole.description(placed) if node.sort is not Sort.SUBDAG else None
         if description is None:
             when = "; if a PRE script makes it, import the DAG after that" if node.sort is Sort.SUBDAG else ""
@@ -254,17 +241,13 @@ class _Tasks:
         writer = JobWriter(placed, description, self._verdicts)
         if foreign := writer.foreign_universe():
             return self._lose(placed, *foreign)
-        job = writer.write()
-        if "resources" in job:
-            asked = next(line for name, (line, _) in description.values.items() if name.startswith("request_"))
-            self._use("resources", asked, (*place, "job", "resources"))
-        return {"job": job}
+        return writer.write()
 
     def _lose(self, placed: Placed, line: Line, reason: str) -> dict[str, Json]:
         """Return a job that fails in place of one that could not be carried over."""
         self._verdicts.judge(line, Answer.NO, reason)
         self._lost.add(placed.name)
-        return {"job": stand_in(f"{placed.name}: {reason}")}
+        return stand_in(f"{placed.name}: {reason}")
 
     # ── all tasks ───────────────────────────────────────────────────────────────────────────────────────────
 
@@ -289,13 +272,11 @@ class _Tasks:
                 self._verdicts.judge(line, Answer.NO, "0 would let none of its nodes run")
             else:
                 limits[self._groups[category]] = {"max": most}
-                self._use("group", line, ("groups",))
         return limits
 
 
-def _shells(task: dict[str, Json]) -> list[str]:
-    """Return all scripts of a task."""
-    job = task.get("job", {})
+def _shells(job: dict[str, Json]) -> list[str]:
+    """Return all scripts of a job."""
     return [part["shell"] for part in (job, *map(job.get, _PARTS.values())) if part and "shell" in part]
 
 

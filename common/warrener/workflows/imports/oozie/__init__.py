@@ -13,6 +13,7 @@ reading.py      the texts of an action
 programs.py     its program, as a person would type it
 actions.py      its job
 retries.py      its retries
+deadlines.py    its SLA
 translation.py  the definition
 importing.py    all of it together, with the sub-workflows
 """

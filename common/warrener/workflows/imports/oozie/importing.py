@@ -12,8 +12,8 @@ from warrener.files.folder import Folder, Line, Missing, Unreadable
 from warrener.values.json_text import Json
 from warrener.values.problems import printable
 from warrener.workflows.children import DEEPEST
-from warrener.workflows.imports.built import Imported
 from warrener.workflows.imports.names import free_name, workflow_name
+from warrener.workflows.imports.oozie.deadlines import deadline_of
 from warrener.workflows.imports.oozie.document import Element, read_document
 from warrener.workflows.imports.oozie.expressions import Names, Untranslatable, as_template
 from warrener.workflows.imports.oozie.flow import Flow
@@ -21,7 +21,7 @@ from warrener.workflows.imports.oozie.nodes import MAX_NODES, NodeReader, Sort
 from warrener.workflows.imports.oozie.parameters import FOLDER, Parameters, Property, read_properties
 from warrener.workflows.imports.oozie.reading import NoProgram, properties_of
 from warrener.workflows.imports.oozie.translation import SubWorkflow, Surroundings, Translation
-from warrener.workflows.imports.verdicts import Answer, Verdicts
+from warrener.workflows.imports.verdicts import Answer, Imported, Verdicts
 
 FILE = "workflow.xml"
 PROPERTIES = "job.properties"
@@ -97,7 +97,10 @@ class _Importer:
             tasks = Translation(flow, around, self.verdicts, lambda asked: self._sub_workflow(asked, file)).tasks()
         self._open.pop()
         own = {"type": "string", "default": str(self.folder.path), "description": "The folder of the workflow"}
-        definition: dict[str, Json] = {"params": {FOLDER: own, **parameters.written()}, "tasks": tasks}
+        definition: dict[str, Json] = {"params": {FOLDER: own, **parameters.written()}}
+        if deadline := deadline_of(root, parameters, self.verdicts):
+            definition["defaults"] = deadline
+        definition["tasks"] = tasks
         self._judge_properties(parameters)
         return App(root.attributes.get("name", ""), definition, parameters, flow.counts)
 
@@ -208,9 +211,8 @@ class _Importer:
 
 
 _PARTS: Mapping[str, tuple[tuple[Answer, str], ...]] = {
-    "parameters": (), "global": (),
+    "parameters": (), "global": (), "info": (),
     "credentials": ((Answer.NO, "there are no credentials here: the programs must find their own"),),
-    "info": ((Answer.LEFT_OUT, "alerts about time: see deadline in the documentation of workflows"),),
 }  # fmt: skip
 """The elements beside the nodes, each with what is lost of it."""
 

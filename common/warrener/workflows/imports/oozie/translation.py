@@ -15,6 +15,7 @@ from warrener.values.json_text import Json
 from warrener.values.problems import printable
 from warrener.workflows.imports.names import task_names
 from warrener.workflows.imports.oozie.actions import ActionWriter, captures
+from warrener.workflows.imports.oozie.deadlines import deadline_of
 from warrener.workflows.imports.oozie.document import Element
 from warrener.workflows.imports.oozie.expressions import (
     Names,
@@ -91,7 +92,12 @@ class Translation:
             elif gate is not None and node.sort in _WRITERS:
                 self._asked = set()
                 task = _WRITERS[node.sort](self, n)
+                if {node.name, "*"} & self._around.suspended:
+                    task = {"approve": True, **task}
                 tasks[self._names[node.name]] = self._placed(node.name, self._gate_for(node, gate)) | task
+            elif node.name and node.name in self._around.suspended:
+                says = f"this {node.sort} has no task that could wait for a person: suspend on an action or a decision"
+                self._verdicts.judge(node.line, Answer.NO, says)
         for name, gate in self._gates.joints.items():
             tasks[self._names[name]] = {**self._placed(name, gate), "description": _JOINT, "job": dict(NOTHING)}
         return tasks or {"end": {"job": dict(NOTHING)}}
@@ -173,8 +179,7 @@ class Translation:
             task["recovers"] = True
         if n in self._allowed:
             task["allow_failure"] = True
-        if {node.name, "*"} & self._around.suspended:
-            task["approve"] = True
+        task |= deadline_of(node.element, self._around.parameters, self._verdicts)
         if retry := retry_of(node.element, self._verdicts):
             task["retry"] = retry
         if "cred" in node.element.attributes:

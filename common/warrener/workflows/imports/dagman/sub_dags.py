@@ -1,0 +1,58 @@
+"""A node that runs a sub-DAG. With scripts it is a small workflow of its own: `pre`, `dag` and `post`.
+
+DAGMan tries a whole node again, while our retry lets a workflow go on with its failed tasks. But a task that was undone
+is done anew, with all that follows it. So a task without work undoes the first step: then both scripts run in each try,
+a failed sub-DAG goes on, and one whose POST script refused it begins anew.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from warrener.values.json_text import Json
+from warrener.workflows.imports.dagman.dag import Abort, Script
+from warrener.workflows.imports.dagman.graph import Placed
+from warrener.workflows.imports.dagman.jobs import FOLDER_ENV
+from warrener.workflows.imports.stand_ins import NOTHING
+from warrener.workflows.imports.verdicts import Answer, Verdicts
+
+_RETURN_ENV: dict[str, Json] = {"DAG_RETURN": "{{ 0 if tasks.dag.state == 'succeeded' else 1 }}"}
+_NO_CODE = "the node of a sub-DAG has no exit code here"
+
+
+def running(workflow: str) -> dict[str, Json]:
+    """Return the work of a task that runs one of `workflows`."""
+    return {"workflow": workflow, "params": {"folder": "{{ params.folder }}"}}
+
+
+def between_scripts(workflow: str, parts: Mapping[str, Json]) -> dict[str, Json]:
+    """Return a definition that runs a workflow between the parts `before` and `after` of its node."""
+    tasks: dict[str, Json] = {}
+    if before := parts.get("before"):
+        tasks["pre"] = {"job": {"shell": before["shell"], "env": dict(FOLDER_ENV)}}
+        if "skip_exit" in before:
+            tasks["pre"]["abort_on"] = {"exit": before["skip_exit"], "as": "succeeded"}
+    tasks["dag"] = {"needs": ["pre"], **running(workflow)} if before else running(workflow)
+    if after := parts.get("after"):
+        job = {"shell": after["shell"], "env": FOLDER_ENV | _RETURN_ENV}
+        tasks["post"] = {"needs": [{"task": "dag", "on": "done"}], "recovers": True, "job": job}
+    first = next(iter(tasks))
+    tasks["anew"] = {"description": f"Lets a retry begin with {first}", "undo": {"of": first}, "job": dict(NOTHING)}
+    return {"tasks": tasks}
+
+
+def judge_sub_dag(placed: Placed, verdicts: Verdicts) -> None:
+    """Say what is lost of the lines about a node because it runs a sub-DAG."""
+    dag, node = placed.dag, placed.node
+    if abort := dag.of(node, "ABORT", Abort):
+        if 0 in (abort[1].exit, abort[1].returns):
+            verdicts.judge(abort[0], Answer.NO, _NO_CODE)
+        else:
+            verdicts.judge(abort[0], Answer.PARTLY, f"{_NO_CODE}: it fails after its retries, and other nodes go on")
+    if (retries := placed.retries()) and retries[1].unless:
+        verdicts.judge(retries[0], Answer.PARTLY, f"{_NO_CODE}: it is tried again after every failure")
+    if (priority := dag.of(node, "PRIORITY", int)) and priority[1]:
+        verdicts.judge(priority[0], Answer.PARTLY, "it is not added to the priorities within the sub-DAG")
+    post = dag.of(node, "POST", Script)
+    if retries and post and "$RETRY" in post[1].command.split() and dag.of(node, "PRE", Script):
+        verdicts.judge(post[0], Answer.PARTLY, "$RETRY does not count the tries whose PRE script failed")
