@@ -15,6 +15,8 @@ from typing import Any, Self, TypeVar
 
 from warrener.errors import InvalidWorkflow
 from warrener.kinds import WITHOUT_WORKERS, Kind
+from warrener.lanes import limits_in
+from warrener.rules.limits import uses_of
 from warrener.values.json_text import Json, compact, in_letters
 from warrener.values.problems import (
     Path,
@@ -32,8 +34,9 @@ from warrener.workflows.fields.params import Param, fill_params
 from warrener.workflows.fields.policy import Policy
 from warrener.workflows.fields.task_fields import WrittenTask
 from warrener.workflows.graph.aftermath import with_aftermath
-from warrener.workflows.graph.branches import Edges, never_joined, wrong_closing
+from warrener.workflows.graph.branches import Edges, ways_of, wrong_closing
 from warrener.workflows.graph.edges import AskedNames, asked_by, circle_among, edges_of, template_texts
+from warrener.workflows.graph.races import races
 from warrener.workflows.packed import section_body
 from warrener.workflows.planning import (
     ForEach,
@@ -43,6 +46,7 @@ from warrener.workflows.planning import (
     TaskPlan,
     plan_tasks,
     section_text,
+    try_fixed,
 )
 from warrener.workflows.recent import Recent
 from warrener.workflows.templates.filters import Effort
@@ -83,6 +87,8 @@ class Definition:
     """The workflows that its tasks run, by name."""
     whole: int
     """How many tasks it has with those of the workflows that it runs, as far as it tells."""
+    limits: frozenset[str]
+    """The names of all limits that its tasks have, with those of the workflows that it runs."""
     _tasks: tuple[ParsedTask, ...] = field(repr=False)
 
     @classmethod
@@ -137,6 +143,8 @@ class Definition:
             children = {name: known[name] for name in inner if name in known}
         workflow = fields.read(definition, problems)
         tasks = _parse_tasks(workflow, problems, children) if workflow else ()
+        if not accepted:
+            try_fixed(tasks, problems)
         whole = _whole(tasks, children)
         if known is None and whole > MOST_WITHIN and not accepted:
             says = f"with the workflows that it runs, it has {whole:,} tasks; {MOST_WITHIN:,} are taken at most"
@@ -146,12 +154,17 @@ class Definition:
         closing = sum(task.plan.policy.closes for task in tasks) or None
         return cls(
             workflow.name, workflow.version, _digest(definition, children), definition, workflow.params, closing,
-            workflow.on_failure, workflow.groups, children, whole, tasks,
+            workflow.on_failure, workflow.groups, children, whole, _limits(tasks, children), tasks,
         )  # fmt: skip
 
     @property
     def task_names(self) -> tuple[str, ...]:
         return tuple(task.plan.name for task in self._tasks)
+
+    @property
+    def written(self) -> Sequence[TaskPlan]:
+        """The tasks as they are without the parameters of a run."""
+        return [task.plan for task in self._tasks]
 
     def plan(self, params: Mapping[str, Json], *, run: RunFacts, work: Effort | None = None) -> Plan:
         """Plan a run; raises InvalidWorkflow with all problems of its parameters and their use.
@@ -175,6 +188,11 @@ _read_accepted = Recent(
     lambda text: Definition._parse(json.loads(text), dotted, accepted=True),  # noqa: SLF001
     characters=_KEPT_TEXT,
 )
+
+
+def _limits(tasks: Sequence[ParsedTask], children: Mapping[str, Definition]) -> frozenset[str]:
+    own = {use.name for lane in {task.plan.lane for task in tasks} for use in uses_of(limits_in(lane))}
+    return frozenset(own).union(*(child.limits for child in children.values()))
 
 
 def _digest(definition: dict[str, Any], children: Mapping[str, Definition]) -> str:
@@ -253,8 +271,10 @@ def _parse_tasks(
             if (child := children.get(task.section["name"])) is not None:
                 task.section["digest"] = child.digest
     if not problems:
-        problems.extend(never_joined(workflow.tasks, edges))
+        ways = ways_of(workflow.tasks, edges, problems)
         problems.extend(wrong_closing(workflow.tasks, workflow.closing, edges))
+        if not problems and ways is not None:
+            problems.extend(races(workflow.tasks, edges, ways, workflow.groups))
     if problems:
         return ()
     tasks, all_edges = with_aftermath(workflow.tasks, edges, problems)
@@ -297,7 +317,7 @@ def _parsed(
         task.lane,
         (),
         section,
-        bool(asks.tasks) or asks.attempt or task.kind in WITHOUT_WORKERS or _differs(task.policy),
+        asks.later or asks.attempt or task.kind in WITHOUT_WORKERS or _differs(task.policy),
         task.priority,
         task.weight,
         task.policy,

@@ -21,6 +21,7 @@ from warrener.workflows.fields.policy import Policy
 from warrener.workflows.sections import LITERAL_FIELDS, SECTIONS
 from warrener.workflows.templates.filters import Budget, Effort, TemplateProblem, as_text
 from warrener.workflows.templates.templates import References, compile_expression, render
+from warrener.workflows.terms import read_terms, settled
 
 Ends = Mapping[str, Mapping[str, Json]]
 """The ends of tasks, by name: `state`, and `output` if the task succeeded."""
@@ -56,6 +57,8 @@ def pack(task: Packable, known: Mapping[str, Mapping[str, Json]], **more: Json) 
     None is left out.
     """
     plan, asks, params = task.plan, task.asks, known["params"]
+    # It stays packed, like one that differs by attempt: its run may go on and end in another way.
+    looks_back = plan.policy.closes and (asks.later or "made_by" in more.get("for_each", ()))
     return {
         "template": dict(plan.section),
         "task": plan.name,
@@ -66,6 +69,7 @@ def pack(task: Packable, known: Mapping[str, Mapping[str, Json]], **more: Json) 
             "run": {name: known["run"][name] for name in sorted(asks.run)},
         },
         **({"attempt": True} if asks.attempt or plan.policy.retry.change or plan.policy.repeats else {}),
+        **({"attempt": True, "so_far": {}} if looks_back else {}),
         **{name: value for name, value in more.items() if value is not None},
     }
 
@@ -140,6 +144,8 @@ def rendered(
     context |= {"params": {**context["params"], **changed}, "attempt": attempt}
     section = render_section(kind, packed["template"], context, place, problems, work=work)
     body = {} if problems else section_body(kind, section, place, problems)
+    if "terms" in packed and not problems:
+        body = settled(body, read_terms(packed["terms"]), place, problems)
     if problems:
         told = (f"{join(as_written(problem.path)[2:])}: {problem.says}" for problem in problems[:5])
         raise TaskFailed(Cause.TEMPLATE, f"task '{task}', {'; '.join(told)}")
@@ -148,7 +154,10 @@ def rendered(
 
 def context_of(packed: Mapping[str, Json], ends: Ends, item: Mapping[str, Json] = _NOTHING) -> dict[str, Json]:
     """Return the values of all names that the expressions of a packed section may have."""
-    return {**packed["known"], "tasks": ends, **packed.get("item", {}), **item}
+    known = packed["known"]
+    if "so_far" in packed:
+        known = {**known, "run": {**known["run"], **packed["so_far"]}}
+    return {**known, "tasks": ends, **packed.get("item", {}), **item}
 
 
 def truth(text: str, context: Mapping[str, Json], budget: Budget) -> bool:

@@ -158,6 +158,14 @@ def plan_tasks(
     return tuple(tasks), size
 
 
+def try_fixed(parsed: Sequence[ParsedTask], problems: list[Problem]) -> None:
+    """Find the problems of templates that give the same in every run."""
+    for task in parsed:
+        asks = task.asks
+        if not (task.body or task.when or task.each or asks.params or asks.run or asks.later):
+            _try_section(task, {"attempt": 1, **FIRST}, Effort(), problems)
+
+
 def _plan_task(
     task: ParsedTask, known: dict[str, dict[str, Json]], priority: int | None, work: Effort, problems: list[Problem]
 ) -> TaskPlan:
@@ -201,7 +209,7 @@ def _section(
     plan, place, asks = task.plan, ("tasks", task.plan.name, task.plan.kind.value), task.asks
     guarded = task.when is not None and not _holds_now(task, known, work, problems)
     if not guarded:
-        context, later = {**known, "attempt": 1, **FIRST}, bool(asks.tasks)
+        context, later = {**known, "attempt": 1, **FIRST}, asks.later
         rendered = render_section(plan.kind, plan.section, context, place, problems, work=work, later=later)
         body = {} if later else section_body(plan.kind, rendered, place, problems)
         if not plan.templated:
@@ -223,7 +231,7 @@ def _plan_map(  # noqa: PLR0917 - those of every task, and its items
     elif when is not None and _holds_now(task, known, work, problems):
         when = None
     parts: tuple[Part, ...] = ()
-    if when is None and not each.asks.tasks and not follows:
+    if when is None and not each.asks.later and not follows and "made_by" not in fields:
         try:
             items = items_of(fields, known, Budget(MAX_ITEMS_CHARACTERS, work))
         except TemplateProblem as problem:
@@ -232,7 +240,9 @@ def _plan_map(  # noqa: PLR0917 - those of every task, and its items
         parts = tuple(cut(items))
         fields = {name: value for name, value in fields.items() if name not in SOURCES} | {"size": len(items)}
         if items and "when" not in fields:
-            _try_first(task, {**known, "attempt": 1, fields["as"]: items[0]}, work, problems)
+            _try_section(task, {**known, "attempt": 1, fields["as"]: items[0]}, work, problems)
+    else:
+        task = replace(task, asks=task.asks | each.asks)
     packed = pack(task, known, when=when, for_each=fields)
     text = section_text(packed, (*place, plan.kind.value), problems)
     work.done += _A_SECTION + len(text)
@@ -240,10 +250,10 @@ def _plan_map(  # noqa: PLR0917 - those of every task, and its items
     return replace(plan, section=packed, templated=True, priority=chosen, text=text, items=parts)
 
 
-def _try_first(task: ParsedTask, context: Mapping[str, Json], work: Effort, problems: list[Problem]) -> None:
-    """Find the problems that the first item would have."""
+def _try_section(task: ParsedTask, context: Mapping[str, Json], work: Effort, problems: list[Problem]) -> None:
+    """Find the problems that a section would have with these values."""
     plan, place = task.plan, ("tasks", task.plan.name, task.plan.kind.value)
-    later = bool(task.asks.tasks)
+    later = task.asks.later
     found: list[Problem] = []
     section = render_section(plan.kind, plan.section, context, place, found, work=work, later=later)
     if not later and not found:
@@ -254,7 +264,7 @@ def _try_first(task: ParsedTask, context: Mapping[str, Json], work: Effort, prob
 def _holds_now(task: ParsedTask, known: Mapping[str, Json], work: Effort, problems: list[Problem]) -> bool:
     """Tell whether the condition of a task is known to be true at submission."""
     assert task.when is not None
-    if compile_expression(task.when).asks.tasks:
+    if compile_expression(task.when).asks.later:
         return False
     try:
         return truth(task.when, known, Budget(work=work))

@@ -1,18 +1,47 @@
-"""The resources that a job asks for: `resources: {cpus: 4, memory: 8GiB, time: 2h}`."""
+"""What a job asks of its target: `resources: {cpus: 4, memory: 8GiB, time: 2h}`, and `options: {partition: gpu}`."""
 
 from __future__ import annotations
 
+import re
 from typing import Annotated, Any, Final
 
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field
 
 from warrener.rules.retries import PositiveDuration
 from warrener.target import Resources
+from warrener.values.problems import meant, printable
 from warrener.values.sizes import read_size
 
 LEAST_BYTES: Final = 1024**2
 """Less memory or disk than this is a forgotten unit."""
 MOST_BYTES: Final = 1024**5
+
+OPTIONS: Final = {
+    "partition": re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.+-]{0,63}"),
+    "qos": re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.+-]{0,63}"),
+    "account": re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,63}"),
+}
+"""The options of batch systems that jobs may choose, with what their values look like. They become parts of a command,
+so none begins with `-`, or has a space or a comma."""
+
+
+def check_option(name: str, value: str) -> None:
+    """Raise ValueError unless this is an option of a batch system, with a value that it may have."""
+    if name not in OPTIONS:
+        near = meant(name, OPTIONS)
+        raise ValueError(f"there is no option '{printable(name)}'{near}; there are {', '.join(OPTIONS)}")
+    if not OPTIONS[name].fullmatch(value):
+        raise ValueError(f"{printable(value)!r} is no {name}: 1 to 64 letters, digits, _ and -, without templates")
+
+
+def _options(value: dict[str, str]) -> dict[str, str]:
+    for name, chosen in value.items():
+        check_option(name, chosen)
+    return value
+
+
+Options = Annotated[dict[str, str], AfterValidator(_options)]
+"""What a job chooses of its batch system."""
 
 
 def _size(value: Any) -> Any:
@@ -20,6 +49,12 @@ def _size(value: Any) -> Any:
         return read_size(value)
     if isinstance(value, bool) or not isinstance(value, int):
         raise ValueError("expected a size, such as 500MB or 4GiB")  # noqa: TRY004 - pydantic collects ValueErrors
+    return value
+
+
+def _not_learnt(value: Any) -> Any:
+    if value == "auto":
+        raise ValueError("'auto' is not built yet; write a size such as 4GiB, and let retry.grow raise it")
     return value
 
 
@@ -48,7 +83,7 @@ class AskedResources(BaseModel):
 
     cpus: Annotated[float, Field(ge=0.01, le=100_000, allow_inf_nan=False)] | None = None
     """Cores; 0.5 is half the time of one."""
-    memory: Size | None = None
+    memory: Annotated[Size, BeforeValidator(_not_learnt)] | None = None
     """For all of its processes together."""
     gpus: Annotated[int, Field(ge=0, le=1_000)] | None = None
     disk: Size | None = None

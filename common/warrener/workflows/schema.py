@@ -9,6 +9,8 @@ from __future__ import annotations
 from typing import Any
 
 from warrener.rules.retries import COUNTED
+from warrener.workflows.resources import OPTIONS
+from warrener.workflows.sections import PROGRAM_NAME
 
 Schema = dict[str, Any]
 
@@ -45,6 +47,10 @@ def _duration(says: str) -> Schema:
     return {"$ref": "#/$defs/duration", "description": says}
 
 
+def _texts(says: str) -> Schema:
+    return {"type": "array", "items": {"type": "string"}, "description": says}
+
+
 def _map(values: Schema, says: str) -> Schema:
     return {"type": "object", "additionalProperties": values, "description": says}
 
@@ -71,6 +77,19 @@ def _of(says: str) -> Schema:
     return {**_object({"of": _text("The name of the task.")}, required=("of",)), "description": says}
 
 
+_LIMIT: Schema = {
+    "anyOf": [
+        _text("Its name."),
+        _object(
+            {
+                "name": _text("Its name."),
+                "weight": {"type": "integer", "minimum": 1, "default": 1, "description": "How much of it is taken."},
+            },
+            required=("name",),
+        ),
+    ]
+}
+
 _GENERAL: Schema = {
     "priority": {
         "type": "integer", "minimum": 0, "maximum": 9, "default": 4, "description": "Higher goes first.",
@@ -88,6 +107,11 @@ _GENERAL: Schema = {
     "on_lost": {
         "enum": ["retry", "hold", "fail"], "default": "retry",
         "description": "What happens when its worker is lost: placed anew, held for a person, or failed.",
+    },
+    "limits": {
+        "anyOf": [_LIMIT, {"type": "array", "items": _LIMIT, "maxItems": 8}],
+        "description": "How many tasks with the same name here go on at a time, over all runs, is set by"
+        " `warrener limits set`.",
     },
 }  # fmt: skip
 
@@ -244,8 +268,9 @@ _COMMAND: Schema = {
 }  # fmt: skip
 
 
-def _command(fields: Schema, says: str) -> Schema:
-    return {**_object({**_COMMAND, **fields}, says=says), "oneOf": [{"required": ["argv"]}, {"required": ["shell"]}]}
+def _command(fields: Schema, says: str, *instead: str) -> Schema:
+    ways = [{"required": [name]} for name in ("argv", "shell", *instead)]
+    return {**_object({**_COMMAND, **fields}, says=says), "oneOf": ways}
 
 
 _BEFORE = _command(
@@ -293,6 +318,10 @@ _DEFS: Schema = {
                     "max_delay": _duration("The longest delay; 1h unless said."),
                     "on": _causes("The causes of failure that are tried again: of the part that decided."),
                     "not_on": _causes("The causes that are not, even if `on` has them."),
+                    "child": {
+                        "enum": ["resume", "fresh"],
+                        "description": "Of a task with workflow: whether its run goes on, or another one begins.",
+                    },
                     "change": _map(
                         {"type": "object"},
                         "By cause, values of parameters for the tries after it: {timeout: {solver: fast}}.",
@@ -358,8 +387,8 @@ _DEFS: Schema = {
         "type": "array", "minItems": 1, "description": "Files to bring in or out, in order.",
         "items": _object(
             {
-                "from": _text("A URL (https:, file:, …), or a path below the run's folder."),
-                "to": _text("A path below the run's folder, or a URL."),
+                "from": _text("A URL (https:, …), or a path below the run's folder; with / at its end a folder."),
+                "to": _text("A path below the run's folder, or a URL; with / at its end a folder."),
                 "sha256": _text("The checksum of an incoming file."),
             },
             required=("from", "to"),
@@ -367,10 +396,25 @@ _DEFS: Schema = {
     },
     "job": _command(
         {
+            "program": {
+                "type": "string", "pattern": PROGRAM_NAME,
+                "description": "A program of the targets file, instead of a command: `warrener targets list`.",
+            },
+            "args": {"type": "array", "items": _PROCESS_TEXT, "description": "The arguments of program."},
             "env": _map(_PROCESS_TEXT, "Environment variables; secret://name is fetched at launch."),
             "environment": _text("The env task whose Python it runs in."),
             "files": _map({"type": "string"}, "Small text files, written before it starts; never templates."),
             "resources": {"$ref": "#/$defs/resources"},
+            "inputs": _texts("Files and folders of the run that it needs; it works on copies."),
+            "outputs": _texts("Files and folders that appear once it has succeeded, such as plots/*.png."),
+            "target": _text("The target that it runs on, such as a cluster; without it, any worker of jobs."),
+            "options": _object(
+                {
+                    name: {"type": "string", "pattern": f"^{option.pattern}$"}
+                    for name, option in OPTIONS.items()
+                },
+                says="What it chooses of its target's batch system; the targets file says what there is.",
+            ),
             "checkpoint": _object(
                 {
                     "signal": {
@@ -390,6 +434,7 @@ _DEFS: Schema = {
             "after": _AFTER,
         },
         "A command to run in the run's folder.",
+        "program",
     ),
     "resources": _object(
         {
@@ -418,8 +463,9 @@ _DEFS: Schema = {
     "for_each": _object(
         {
             "over": {"type": ["string", "array"], "description": "The items: a list, or an expression."},
-            "lines": _text("A file beside this one whose lines are the items."),
-            "json_lines": _text("A file beside this one whose lines are the items, as JSON."),
+            "lines": _text("A file whose lines are the items: beside this one, or made by a task."),
+            "json_lines": _text("The same with a value in JSON on each line."),
+            "made_by": _text("The task that leaves that file in the folder of the run."),
             "matrix": {
                 "type": "object", "additionalProperties": {"type": ["string", "array"]},
                 "description": "Every combination of these values is an item.",

@@ -23,11 +23,12 @@ from pydantic import (
     model_validator,
 )
 
+from warrener.ids import is_name
 from warrener.kinds import Kind
 from warrener.rules.retries import PositiveDuration
 from warrener.target import AFTER_S
 from warrener.values.json_text import Json
-from warrener.workflows.resources import AskedResources
+from warrener.workflows.resources import AskedResources, Options
 
 UNRENDERED = {"unrendered": True}
 """The validation context of a section whose templates are not rendered."""
@@ -38,7 +39,7 @@ OPEN = "{{"
 LITERAL_FIELDS = {
     Kind.ENV: {"lock"},
     Kind.STAGE: set[str](),
-    Kind.JOB: {"shell", "files"},
+    Kind.JOB: {"shell", "files", "target", "program", "options"},
     Kind.CALL: set[str](),
     Kind.SWITCH: {"on", "cases", "default"},  # bare expressions
     Kind.WORKFLOW: {"name"},
@@ -48,8 +49,11 @@ LITERAL_FIELDS = {
 
 MAX_FILES_BYTES = 256 * 1024
 """How large the `files` of a job may be together; larger data is staged."""
+_MOST_PATTERNS = 20
+"""How many inputs, or outputs, of a job may have a `*`: its worker compares each with all names of a folder."""
+_DEEPEST = 100
 
-SCHEMES = {"file": True, "http": False, "https": False}
+SCHEMES = {"file": True, "http": False, "https": False, "sftp": True}
 """The schemes of URLs that `stage` knows, each with whether it can also be a destination."""
 
 _REQUIREMENT = re.compile(
@@ -65,6 +69,8 @@ _PYTHONS = range(7, 31)
 _SCHEME = re.compile(r"[a-z][a-z0-9+.-]*:")
 _FUNCTION = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?(?:\.[A-Za-z_][A-Za-z0-9_]{0,127}){1,8}")
 _ENV_NAME = r"^[A-Za-z_][A-Za-z0-9_]{0,254}$"
+PROGRAM_NAME = r"^[A-Za-z0-9][A-Za-z0-9._+-]{0,63}$"
+"""The names of programs that the targets file describes."""
 
 
 def _as_text(value: Any) -> Any:
@@ -153,7 +159,10 @@ class EnvSection(Section):
 
 
 class StageItem(Section):
-    """One file to bring: one side is local (a path below the run's folder), the other has a scheme."""
+    """A file or a folder to bring. At least one side has a scheme; the other is a path below the run's folder.
+
+    A `to` that ends with a slash is a folder. Then `from` ends with one too, or has a `*` for any characters of a name.
+    """
 
     source: str = Field(alias="from", min_length=1, max_length=8192)
     to: str = Field(min_length=1, max_length=8192)
@@ -162,34 +171,53 @@ class StageItem(Section):
 
     @property
     def incoming(self) -> bool:
-        return has_scheme(self.source)
+        return not has_scheme(self.to)
+
+    @property
+    def is_folder(self) -> bool:
+        return self.to.endswith("/")
 
     @model_validator(mode="after")
-    def _has_one_local_side(self, info: ValidationInfo) -> Self:
+    def _can_be_staged(self, info: ValidationInfo) -> Self:
         if not _unknown(info, self.sha256) and self.sha256 and not re.fullmatch("[0-9a-f]{64}", self.sha256):
             raise ValueError("sha256 must be 64 of 0-9 and a-f: the output of sha256sum")
         if _unknown(info, self.source, self.to):
             return self
-        if has_scheme(self.source) == has_scheme(self.to):
+        if not has_scheme(self.source) and not has_scheme(self.to):
             raise ValueError(
-                "exactly one of from and to has a scheme (https:, file:, …); the other is a path below the run's folder"
+                "from or to needs a scheme (https:, file:, …); one of them may be a path below the run's folder"
             )
-        self._check_scheme()
-        relative_path(self.to if self.incoming else self.source, info)
-        if self.sha256 and not self.incoming:
+        for place in (self.source, self.to):
+            if has_scheme(place):
+                _check_url(place, is_source=place is self.source)
+            else:
+                relative_path(place.removesuffix("/") if self.is_folder else place, info)
+        if self.is_folder:
+            self._check_folder()
+        elif self.source.endswith("/"):
+            raise ValueError(f"from names a folder, so to has to name one, too: {self.to[:80]}/")
+        elif self.sha256 and not has_scheme(self.source):
             raise ValueError("sha256 is checked on incoming files; leave it out for outgoing ones")
         return self
 
-    def _check_scheme(self) -> None:
-        place = self.source if self.incoming else self.to
-        scheme = place.partition(":")[0]
-        if scheme not in SCHEMES:
-            raise ValueError(f"files are staged by {', '.join(f'{known}:' for known in SCHEMES)}, not {scheme[:40]}:")
-        if not self.incoming and not SCHEMES[scheme]:
-            raise ValueError(f"{scheme}: only fetches; files go to file:")
-        host = place.removeprefix("file://").partition("/")[0] if place.startswith("file://") else ""
-        if host not in ("", "localhost") and "{{" not in host:
-            raise ValueError(f"{place[:80]} names the host {host[:40]!r}: write file:{host[:40]}/… or file:/path")
+    def _check_folder(self) -> None:
+        """Raise ValueError unless `from` names many files, and can."""
+        if self.source.startswith(("http:", "https:")) or not (self.source.endswith("/") or "*" in self.source):
+            raise ValueError(f"{self.to[:80]!r} names a folder: add the name of the file")
+        if self.sha256:
+            raise ValueError("sha256 is that of one file; leave it out for a folder")
+
+
+def _check_url(place: str, *, is_source: bool) -> None:
+    scheme = place.partition(":")[0]
+    if scheme not in SCHEMES:
+        use = "; use sftp:, which the same servers speak" if scheme in ("scp", "ssh", "rsync") else ""
+        raise ValueError(f"files are staged by {', '.join(f'{known}:' for known in SCHEMES)}, not {scheme[:40]}:{use}")
+    if not is_source and not SCHEMES[scheme]:
+        raise ValueError(f"{scheme}: only fetches; files go to file: or sftp:")
+    host = place.removeprefix("file://").partition("/")[0] if place.startswith("file://") else ""
+    if host not in ("", "localhost") and "{{" not in host:
+        raise ValueError(f"{place[:80]} names the host {host[:40]!r}: write file:{host[:40]}/… or file:/path")
 
 
 class StageSection(Section):
@@ -271,15 +299,33 @@ class CheckpointSection(Section):
     """The exit code by which it asks to be continued; that is no failure."""
 
 
+def _target_name(value: str) -> str:
+    if not is_name(value):
+        raise ValueError(f"{value[:80]!r} is no name of a target: 1 to 64 of a-z, 0-9 and -, without templates")
+    return value
+
+
+class SetupSection(Section):
+    """What happens before each command of a job: lines of shell, and then modules that are loaded."""
+
+    init: tuple[str, ...] = ()
+    modules: tuple[str, ...] = ()
+
+
 class JobSection(Section):
     """A command to run in the run's folder.
 
     `shell` becomes argv `/bin/sh -c script`. Values of `env` such as `secret://name` are fetched at launch.
     `files` are written into the run's folder before the command starts. In a workflow, `environment` names an
-    env task; in an order it is that task's output.
+    env task; in an order it is that task's output. A workflow may name a `program` of the targets file instead of a
+    command; an order has its `argv`, and the `setup` that the file says.
     """
 
     argv: tuple[ProcessText, ...] = Field(min_length=1, max_length=10_000)
+    """That of a program is its name, until the run is planned."""
+    program: Annotated[str, StringConstraints(pattern=PROGRAM_NAME)] | None = None
+    args: tuple[ProcessText, ...] = Field(default=(), max_length=10_000)
+    """The arguments of `program`."""
     env: dict[EnvName, ProcessText] = Field(default_factory=dict)
     environment: BuiltEnvironment | None = None
     files: dict[RelativePath, str] = Field(default_factory=dict)
@@ -287,11 +333,41 @@ class JobSection(Section):
     after: AfterSection | None = None
     checkpoint: CheckpointSection | None = None
     resources: AskedResources = AskedResources()
+    inputs: tuple[RelativePath, ...] = Field(default=(), max_length=1_000)
+    """Files and folders below the run's folder that it needs; `*` stands for any letters but `/`."""
+    outputs: tuple[RelativePath, ...] = Field(default=(), max_length=1_000)
+    """Files and folders that appear there once it has succeeded."""
+    target: Annotated[str, AfterValidator(_target_name)] | None = None
+    """The target that it runs on; None: any worker of jobs without a target of its own."""
+    options: Options = Field(default={})
+    setup: SetupSection | None = None
 
     @model_validator(mode="before")
     @classmethod
     def _accept_shell(cls, value: Any) -> Any:
-        return _unfold_shell(value)
+        named = isinstance(value, dict) and "program" in value and not {"argv", "shell"} & value.keys()
+        return {**value, "argv": [value["program"]]} if named else _unfold_shell(value)
+
+    @model_validator(mode="after")
+    def _has_one_command(self) -> Self:
+        if self.program is not None and self.argv != (self.program,):
+            raise ValueError("has a program and a command of its own; keep one of them")
+        if self.program is None and self.args:
+            raise ValueError("args belong to a program; write them into argv")
+        return self
+
+    @property
+    def names_files(self) -> bool:
+        """Whether it works in a folder of its own."""
+        return bool(self.inputs or self.outputs)
+
+    @model_validator(mode="after")
+    def _names_are_simple(self) -> Self:
+        if any(sum("*" in name for name in names) > _MOST_PATTERNS for names in (self.inputs, self.outputs)):
+            raise ValueError(f"has more than {_MOST_PATTERNS} inputs or outputs with a *; put the files into folders")
+        if any(name.count("/") > _DEEPEST for name in (*self.inputs, *self.outputs)):
+            raise ValueError(f"has an input or output below more than {_DEEPEST} folders")
+        return self
 
     @model_validator(mode="after")
     def _files_are_small(self) -> Self:

@@ -72,7 +72,7 @@ def make_run(
         key=request.key,
         workflow=definition.name,
         digest=definition.digest,
-        params=compact(request.params),
+        params=compact(request.params) if request.params else "{}",
         priority=request.priority,
         logical_time=request.logical_time,
         state=RunState.ACCEPTED,

@@ -10,9 +10,14 @@ from dataclasses import dataclass, field
 from warrener.kinds import Kind
 from warrener.states import IN_FLIGHT, State
 from warrener.store.tasks import TaskRow
-from warrener.workflows.fields.policy import policy_of
+from warrener.workflows.fields.policy import is_said, policy_of
 
 _GOING = IN_FLIGHT | {State.READY}
+
+
+def works_within(row: TaskRow) -> bool:
+    """Tell whether an inner run works for a task."""
+    return row.state is State.DEFERRED and row.kind == Kind.WORKFLOW and row.ordered_at is not None
 
 
 def is_going(row: TaskRow) -> bool:
@@ -20,8 +25,7 @@ def is_going(row: TaskRow) -> bool:
 
     Of a map, the items count.
     """
-    works_within = row.state is State.DEFERRED and row.kind == Kind.WORKFLOW and row.ordered_at is not None
-    return row.state in _GOING or works_within
+    return row.state in _GOING or works_within(row)
 
 
 @dataclass(slots=True)
@@ -56,4 +60,4 @@ class Throttle:
 
 
 def _groups(row: TaskRow) -> Sequence[str]:
-    return policy_of(row.policy).groups
+    return policy_of(row.policy).groups if is_said(row.policy, "groups") else ()  # a damaged one has none

@@ -228,13 +228,22 @@ def test_all_problems_are_told_at_once():
         ({"job": {"argv": ["a"], "env": {"A B": "y"}}}, "tasks.t.job.env.A B"),
         ({"job": ["a"]}, "tasks.t.job: expected a mapping, got a list"),
         ({"job": {"argv": ["a"], "container": "x"}}, "tasks.t.job.container: 'container' is not built yet"),
+        ({"job": {"argv": ["a"], "limits": "x"}}, "'limits'; a task has limits: [NAME], beside its job:"),
+        ({**JOB, "if": "true"}, "tasks.t.if: unknown field 'if'; a task has when: EXPRESSION"),
+        ({**JOB, "loop": ["a"]}, "tasks.t.loop: unknown field 'loop'; a task has for_each: [ITEM, …]"),
+        ({**JOB, "trigger_rule": "all_done"}, "a task that follows a failure has join: all_done"),
         ({"stage": []}, "tasks.t.stage: must not be empty"),
         ({"stage": {"from": "a"}}, "tasks.t.stage: expected a list of {from: …, to: …}, got a mapping"),
-        ({"stage": [{"from": "a", "to": "b"}]}, "tasks.t.stage[0]: exactly one of from and to has a scheme"),
-        ({"stage": [{"from": "https://a", "to": "s3://b"}]}, "tasks.t.stage[0]: exactly one of from and to"),
+        ({"stage": [{"from": "a", "to": "b"}]}, "tasks.t.stage[0]: from or to needs a scheme"),
+        ({"stage": [{"from": "https://a", "to": "s3://b"}]}, "by file:, http:, https:, sftp:, not s3:"),
         ({"stage": [{"from": "https://a", "to": "/etc/passwd"}]}, "must be a path below the run's folder"),
         ({"stage": [{"from": "../x", "to": "file:y"}]}, "must be a path below the run's folder"),
         ({"stage": [{"from": "https://a/x", "to": "sub/"}]}, "'sub/' names a folder: add the name of the file"),
+        ({"stage": [{"from": "https://a/*", "to": "sub/"}]}, "'sub/' names a folder: add the name of the file"),
+        ({"stage": [{"from": "file:a/", "to": "b"}]}, "from names a folder, so to has to name one, too: b/"),
+        ({"stage": [{"from": "file:a/", "to": "b/", "sha256": "a" * 64}]}, "sha256 is that of one file"),
+        ({"stage": [{"from": "a/../*", "to": "file:b/"}]}, "must be a path below the run's folder"),
+        ({"stage": [{"from": "scp://host/a", "to": "b"}]}, "not scp:; use sftp:, which the same servers speak"),
         ({"stage": [{"from": "https://a", "to": "b", "sha256": "x"}]}, "64 of 0-9 and a-f"),
         ({"stage": [{"from": "b", "to": "file:x", "sha256": "a" * 64}]}, "leave it out for outgoing ones"),
         ({"stage": [{"frm": "https://a", "to": "b", "from": "x:y"}]}, "unknown field 'frm'; did you mean 'from'?"),
@@ -277,8 +286,8 @@ def test_all_problems_are_told_at_once():
         ({**JOB, "depends_on": ["u"]}, "tasks.t.depends_on: unknown field 'depends_on'; write needs: [TASK, …]"),
         ({**JOB, "retry": {"times": 3}}, "tasks.t.retry.times: unknown field 'times'; write retry: 3"),
         ({**JOB, "retry": "many"}, "tasks.t.retry: expected how many further tries, such as 3, or a mapping"),
-        ({"stage": [{"from": "gopher://b/k", "to": "y"}]}, "files are staged by file:, http:, https:, not gopher:"),
-        ({"stage": [{"from": "y", "to": "https://a/b"}]}, "https: only fetches; files go to file:"),
+        ({"stage": [{"from": "gopher://b/k", "to": "y"}]}, "staged by file:, http:, https:, sftp:, not gopher:"),
+        ({"stage": [{"from": "y", "to": "https://a/b"}]}, "https: only fetches; files go to file: or sftp:"),
         ({"env": {"requirements": ["pandas=="]}}, "'pandas==' is not a requirement such as numpy==2.1.3"),
         ({"env": {"requirements": ["not a package!"]}}, "'not a package!' is not a requirement"),
         ({"env": {"python": "2.7"}}, "'2.7' is no version of Python such as '3.11'"),
@@ -711,6 +720,13 @@ def test_a_section_that_no_attempt_could_have_is_refused_at_submission():
         plan({"t": {"job": {"argv": ["a"], "env": {"N": "{{ attempt }}"}, "files": {"../x": ""}}}})
 
 
+@pytest.mark.parametrize("template", ["{{ former | default({}) }}", "{{ {} }}", "{{ [attempt] }}"])
+def test_a_template_that_no_run_could_use_is_found_without_a_run(template):
+    task = {"job": {"argv": ["a"], "env": {"F": template}}, "repeat": {"max": 2}}
+    assert only_problem({"t": task}).startswith("tasks.t.job.env.F: expected text, got a ")
+    assert Definition.accepted(json.dumps(workflow({"t": task}))), "an earlier release took it"
+
+
 @pytest.mark.parametrize(
     ("fields", "says"),
     [
@@ -740,3 +756,16 @@ def test_a_parameter_that_cannot_change_is_refused(change, says):
 
 def test_the_growth_of_the_defaults_is_for_tasks_that_have_what_grows():
     plan({"t": JOB}, defaults={"retry": {"grow": {"timeout": "2x"}}})
+
+
+@pytest.mark.parametrize(
+    ("fields", "says"),
+    [
+        *(({word: True}, f"'{word}' is not built yet") for word in ("gang", "preemptible", "awaits", "cache")),
+        ({"job": {"argv": ["x"], "resources": {"memory": "auto"}}}, "memory: 'auto' is not built yet"),
+        ({"hold": True}, "waits for a person has approve: true"),
+    ],
+)
+def test_a_planned_word_is_refused_by_its_name(fields: dict[str, object], says: str) -> None:
+    with pytest.raises(InvalidWorkflow, match=says):
+        Definition.parse({"workflow": "w", "tasks": {"a": {"job": {"argv": ["x"]}, **fields}}})

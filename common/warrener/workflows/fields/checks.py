@@ -13,14 +13,16 @@ from warrener.values.problems import Path, Problem, findings
 from warrener.workflows.sections import OPEN
 
 NOT_BUILT = {
-    "workflow": ("schedule", "schedules", "concurrency", "datasets", "class", "requires", "prefer", "target"),
+    "workflow": (
+        "schedule", "schedules", "concurrency", "datasets", "class", "requires", "prefer", "target", "awaits",
+    ),
     "task": (
         "requires", "prefer", "concurrency", "class", "schedule", "datasets", "produces", "target", "site",
-        "pool",
+        "pool", "wait", "gang", "preemptible", "awaits", "spread", "together", "cache",
     ),
     "env": ("image", "modules", "conda", "packages", "requirements_file"),
     "stage": (),
-    "job": ("target", "container", "image", "user", "limits"),
+    "job": ("container", "containers", "image", "conda", "modules", "user"),
     "call": (),
     "switch": (),
     "approve": ("by",),

@@ -27,7 +27,7 @@ class NeedFields(Written):
     """The long form of a need. `case` names one case of a switch, or several.
 
     `each`: the items of the task follow those of the other one, each by itself. `with_added`: also what the task has
-    added is needed; `warrener.workflows.revision` sees to that.
+    added is needed; `warrener.workflows.mending.revision` sees to that.
     """
 
     task: str

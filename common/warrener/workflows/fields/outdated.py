@@ -8,6 +8,11 @@ from warrener.rules.retries import APART
 from warrener.values.json_text import Json
 from warrener.values.problems import Path, Problem
 
+_NOT_OF_RUNS = {
+    "adds": "a task with workflow adds nothing; let a task behind it do that",
+    "abort_on": "a task with workflow has no exit code; let a task behind it abort, with on: failed",
+}
+
 
 def outdated(definition: Json) -> Iterator[Problem]:
     """Yield a problem for each such word of a definition."""
@@ -17,6 +22,8 @@ def outdated(definition: Json) -> Iterator[Problem]:
     tasks = definition.get("tasks")
     for name, task in tasks.items() if isinstance(tasks, dict) else ():
         yield from _causes(task, ("tasks", name))
+        if isinstance(task, dict) and "workflow" in task:
+            yield from (Problem(("tasks", name, word), says) for word, says in _NOT_OF_RUNS.items() if task.get(word))
 
 
 def _causes(fields: Json, path: Path) -> Iterator[Problem]:

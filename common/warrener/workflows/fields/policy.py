@@ -67,6 +67,8 @@ class Policy(BaseModel):
     """Whether it began before its run was given another form, which it takes when it runs again."""
     undoes: bool = False
     """Whether it undoes another task if the run has failed."""
+    outlives: bool = False
+    """Whether its attempt goes on without its worker, and without a lease, as in a batch system."""
     repeats: bool = False
     """Whether it begins again after a success, until it is done."""
     continue_exit: int | None = None
@@ -75,6 +77,8 @@ class Policy(BaseModel):
     """Whether its output has further tasks for its run."""
     decides: bool = False
     """Whether its end is that of the run."""
+    group: str | None = None
+    """The group of the task if it has no bound: tasks are counted and listed by it."""
     groups: tuple[str, ...] = ()
     """The groups of the task whose number is bounded; "" has every task of the run."""
     delay_s: float | None = None
@@ -90,10 +94,11 @@ class Policy(BaseModel):
 
 _Word = Literal[
     "allow_failure", "recovers", "closes", "decides", "groups", "abort_on", "cleans", "cleaned", "outdated", "undoes",
-    "repeats", "continue_exit", "adds",
+    "outlives", "repeats", "continue_exit", "adds",
 ]  # fmt: skip
 
 
+@lru_cache(maxsize=4096)  # asked many times for every task
 def is_said(policy: str, word: _Word) -> bool:
     """Tell whether the `policy` column of a task says this of it.
 

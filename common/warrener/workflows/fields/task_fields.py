@@ -10,6 +10,7 @@ from pydantic import BeforeValidator, Field, PlainValidator
 from warrener import lanes
 from warrener.kinds import Kind
 from warrener.rules.joins import Join
+from warrener.rules.limits import LARGEST, MOST_LIMITS, NAME, Use
 from warrener.rules.retries import Duration, PositiveDuration, Retry
 from warrener.values.json_text import Json
 from warrener.values.problems import Path, show
@@ -19,6 +20,29 @@ from warrener.workflows.fields.for_each import ForEachFields
 from warrener.workflows.fields.needs import Needed
 from warrener.workflows.fields.policy import DEFAULT_PRIORITY, AbortOn, Approve, OnLost, Policy
 from warrener.workflows.fields.repeat import Repeat
+
+
+def _limits(value: Json) -> tuple[Use, ...]:
+    """Read `limits`: names, or mappings with a name and a weight."""
+    if isinstance(value, tuple):
+        return value
+    found: dict[str, int] = {}
+    for one in value if isinstance(value, list) else [value]:
+        fields = one if isinstance(one, dict) else {"name": one}
+        name, weight = fields.get("name"), fields.get("weight", 1)
+        if fields.keys() - {"name", "weight"} or not isinstance(name, str) or not NAME.fullmatch(name):
+            raise ValueError(f"expected names such as licence, or {{name: tape, weight: 2}}, got {show(one)}")
+        if type(weight) is not int or not 1 <= weight <= LARGEST:
+            raise ValueError(f"the weight of {name} is a whole number from 1 to {LARGEST:,}, got {show(weight)}")
+        if name in found:
+            raise ValueError(f"{name} is named twice")
+        found[name] = weight
+    if len(found) > MOST_LIMITS:
+        raise ValueError(f"a task has at most {MOST_LIMITS} limits")
+    return tuple(Use(name, weight) for name, weight in found.items())
+
+
+Limits = Annotated[tuple[Use, ...], PlainValidator(_limits)]
 
 
 class Defaults(Written):
@@ -33,6 +57,7 @@ class Defaults(Written):
     expect: Duration | None = None
     retry: Retry = Retry()
     on_lost: OnLost = "retry"
+    limits: Limits = ()
 
 
 def _condition(value: Json) -> str | bool:

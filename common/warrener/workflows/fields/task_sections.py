@@ -16,7 +16,7 @@ from warrener.workflows.fields.task_fields import TaskFields
 from warrener.workflows.resources import AskedResources
 from warrener.workflows.sections import OPEN, SECTIONS, UNRENDERED
 
-_NEVER_TEMPLATES = {"function", "once", "manager", "lock", "time"}
+_NEVER_TEMPLATES = {"function", "once", "manager", "lock", "time", "program", "target", "options"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +36,9 @@ class SectionReader:
         else:
             wanted = "a list of {from: …, to: …}" if kind is Kind.STAGE else "a mapping"
             self.problems.append(Problem(path, f"expected {wanted}, got {show(raw)}{_instead(kind, raw)}"))
+            return None
+        if kind is Kind.JOB and "setup" in section:
+            self.problems.append(Problem((*path, "setup"), "only the targets file says that; see `warrener targets`"))
             return None
         if kind is Kind.JOB and "environment" in section:
             section = self._with_reference(section, (*path, "environment"))

@@ -11,6 +11,7 @@ from typing import Any
 from warrener import lanes
 from warrener.kinds import Kind
 from warrener.rules.joins import EACH, Join
+from warrener.rules.limits import written
 from warrener.values.json_text import Json
 from warrener.values.problems import ENOUGH, Path, Problem, meant, printable, show
 from warrener.workflows.fields.chains import First, behind
@@ -29,6 +30,8 @@ _TASK_NAME = NameRule(
 _KINDS = tuple(kind.value for kind in Kind if kind is not Kind.APPROVE)
 _ONCE = {Kind.SWITCH: "a switch chooses", Kind.APPROVE: "a person is asked"}
 _FAILURES = ("failed", "done")
+_MOST_COMPARED = 10
+"""Comparing one name with hundreds takes some 20 ms."""
 
 
 def read_defaults(fields: Mapping[str, Json], problems: list[Problem]) -> dict[str, Json]:
@@ -52,6 +55,8 @@ class TaskReader:
     """Tasks that passed their checks, by their text without needs: large workflows repeat themselves."""
     _fields: dict[str, TaskFields] = field(default_factory=dict)
     """The fields of tasks without needs and sections, by their text."""
+    _compared: dict[str, bool] = field(default_factory=dict)
+    """Groups that the workflow does not describe, and whether they resemble one that it does."""
     _chains: dict[str, First] = field(default_factory=dict)
     """The first maps of the tasks that others follow item by item."""
 
@@ -127,13 +132,16 @@ class TaskReader:
         sections.check_growth(task, section, fields.get("retry"), path)
         if kind is Kind.JOB and "resources" in section:
             section, task = sections.with_time(section, task, path, says_timeout="timeout" in fields)
-        lane = _lane(kind, section)
+        if kind is Kind.WORKFLOW and "timeout" not in fields:
+            task = task.model_copy(update={"timeout": None})  # the default is meant for one task, not for a whole run
+        lane = lanes.line_of(_lane(kind, section), written(task.limits))
         closes = name in self.closing
-        if task.group is not None and task.group not in self.groups and meant(task.group, self.groups):
+        if task.group is not None and self._is_misspelt(task.group):
             says = f"there is no group '{task.group[:80]}' in groups:"
             self.problems.append(Problem((*path, "group"), says, task.group, self.groups))
         groups = tuple(group for group in ("", task.group) if group in self.groups)
-        policy = _policy(task, section, closes=closes).model_copy(update={"groups": groups})
+        unbounded = None if task.group in groups else task.group
+        policy = _policy(task, section, closes=closes).model_copy(update={"groups": groups, "group": unbounded})
         when = None if task.when is True else str(task.when).lower() if task.when is False else task.when
         each = None if task.for_each is None else read_for_each(task.for_each, (*path, "for_each"), self.problems)
         self.problems.extend(Problem((*path, field), says) for field, says in _clashes(task, kind, closes=closes))
@@ -142,6 +150,12 @@ class TaskReader:
         return WrittenTask(
             name, kind, lane, section, (), task.priority, task.weight, policy, when, each, named, task.repeat
         )
+
+    def _is_misspelt(self, group: str) -> bool:
+        """Tell whether a group resembles one of the workflow. Of very many, only the first ones are compared."""
+        if group not in self.groups and group not in self._compared and len(self._compared) < _MOST_COMPARED:
+            self._compared[group] = bool(meant(group, self.groups))
+        return self._compared.get(group, False)
 
     def _checked(self, fields: Mapping[str, Json], path: Path) -> TaskFields | None:
         """Check the fields of a task besides its section; only once for tasks with the same text."""
@@ -223,7 +237,9 @@ def _retry_fields(retry: Json) -> dict[str, Json] | None:
 
 
 def _lane(kind: Kind, section: Mapping[str, Json]) -> lanes.Lane:
-    return lanes.of_app(section["function"].partition(".")[0]) if kind is Kind.CALL else lanes.Lane(kind.value)
+    if kind is Kind.CALL:
+        return lanes.of_app(section["function"].partition(".")[0])
+    return lanes.of_job(section.get("target")) if kind is Kind.JOB else lanes.Lane(kind.value)
 
 
 def _policy(task: TaskFields, section: Mapping[str, Json], *, closes: bool) -> Policy:

@@ -26,8 +26,12 @@ MAX_BYTES = 64 * 1024 * 1024
 """The longest definition, in UTF-8; the same for YAML and JSON."""
 MAX_TASKS = 100_000
 """The most tasks of a definition."""
+MAX_WORKFLOWS = 100
+"""The most workflows within a definition."""
 MAX_ADDING = 100
 """The most tasks that add others."""
+MAX_LINES = 1_000
+"""The most lines in which the tasks of a definition wait: schedulers look at each line in every tick."""
 
 
 _WORKFLOW_NAME = NameRule(
@@ -59,7 +63,7 @@ class WorkflowTop(Written):
     tasks: dict[str, Any]
     closing: tuple[str, ...] = Field(default=(), alias="finally", max_length=1_000)
     on_failure: Literal["continue", "stop", "fail_fast"] = "continue"
-    workflows: dict[str, Any] = Field(default={}, max_length=100)
+    workflows: dict[str, Any] = Field(default={}, max_length=MAX_WORKFLOWS)
     max_parallel: int | None = Field(default=None, ge=1, le=1_000_000, strict=True)
     groups: dict[str, GroupFields] = Field(default={}, max_length=1_000)
 
@@ -101,6 +105,9 @@ def read(definition: Mapping[str, Json], problems: list[Problem]) -> WrittenWork
     if sum(task.policy.adds for task in tasks) > MAX_ADDING:
         says = f"more than {MAX_ADDING} tasks add others, and each time the whole workflow is read again"
         problems.append(Problem(("tasks",), f"{says}; let one task add them all"))
+    if len({task.lane for task in tasks}) > MAX_LINES:
+        says = f"its tasks stand in more than {MAX_LINES:,} lines: let more of them share their limits, target and app"
+        problems.append(Problem(("tasks",), says))
     on_failure = None if header.on_failure == "continue" else header.on_failure
     return WrittenWorkflow(header.workflow, header.version, params, tasks, header.closing, on_failure, groups)
 

@@ -15,7 +15,7 @@ Edges = Mapping[int, str | None]
 """The tasks that a task needs, by their numbers, each with the condition of its edge."""
 
 _Outcomes = frozenset[str]
-_Ways = Mapping[int, _Outcomes]
+Ways = Mapping[int, _Outcomes]
 """The ways of a run on which a task can run: the possible outcomes of tasks, by their numbers. Absent: any outcome."""
 
 _MOST_WORK = 2_000_000
@@ -43,15 +43,17 @@ def _cases_of(switch: WrittenTask) -> list[str]:
     return list(dict.fromkeys([*switch.section["cases"].values(), *([default] if default else [])]))
 
 
-def never_joined(tasks: Sequence[WrittenTask], edges: Sequence[Edges]) -> Iterator[Problem]:
-    """Yield a problem for each task whose needs exclude one another, so that it would always be skipped.
+def ways_of(tasks: Sequence[WrittenTask], edges: Sequence[Edges], problems: list[Problem]) -> Sequence[Ways] | None:
+    """Return the ways on which each task can run; None if there are too many.
 
-    `edges` has no circles.
+    A task whose needs exclude one another, so that it would always be skipped, adds a problem. `edges` has no circles.
     """
     forks = {need for own in edges for need, condition in own.items() if condition is not None}
-    if not forks or len(forks) * sum(map(len, edges)) > _MOST_WORK:
-        return
-    ways: list[_Ways] = [{} for _ in tasks]
+    ways: list[Ways] = [{} for _ in tasks]
+    if not forks:
+        return ways
+    if len(forks) * sum(map(len, edges)) > _MOST_WORK:
+        return None
     for n in TopologicalSorter(dict(enumerate(edges))).static_order():
         each = {need: _way(tasks[need], need, condition, ways[need], forks) for need, condition in edges[n].items()}
         if not each:
@@ -67,12 +69,18 @@ def never_joined(tasks: Sequence[WrittenTask], edges: Sequence[Edges]) -> Iterat
                     f"it would always be skipped: of {named} one at most goes on, as '{tasks[fork].name}' decides; to"
                     " go on after whichever it was, write join: none_failed"
                 )
-                yield Problem(tasks[n].place, says)
+                problems.append(Problem(tasks[n].place, says))
                 ways[n] = {}
                 break
+    return ways
 
 
-def _way(needed: WrittenTask, n: int, condition: str | None, its_ways: _Ways, forks: set[int]) -> _Ways:
+def exclude_one_another(one: Ways, other: Ways) -> bool:
+    """Tell whether of two tasks only one can run."""
+    return any(one[n].isdisjoint(other[n]) for n in one.keys() & other.keys())
+
+
+def _way(needed: WrittenTask, n: int, condition: str | None, its_ways: Ways, forks: set[int]) -> Ways:
     """Return the ways on which an edge is kept."""
     own = {n: _outcomes(needed, condition)} if n in forks else {}
     return own if condition == "skipped" else {**its_ways, **own}
@@ -86,11 +94,11 @@ def _outcomes(needed: WrittenTask, condition: str | None) -> _Outcomes:
     return frozenset({SUCCEEDED: succeeded, "done": [*succeeded, "failed"]}.get(on, [on]))
 
 
-def _both(one: _Ways, other: _Ways) -> _Ways:
+def _both(one: Ways, other: Ways) -> Ways:
     return {**one, **other, **{n: one[n] & other[n] for n in one.keys() & other.keys()}}
 
 
-def _either(one: _Ways, other: _Ways) -> _Ways:
+def _either(one: Ways, other: Ways) -> Ways:
     return {n: one[n] | other[n] for n in one.keys() & other.keys()}
 
 
@@ -104,7 +112,7 @@ def wrong_closing(tasks: Sequence[WrittenTask], closing: Collection[str], edges:
             other = tasks[need].name
             if ends and other not in closing:
                 says = f"it is in finally, and begins once all others have ended: it cannot need '{other}' besides"
-                yield Problem(task.place, says)
+                yield Problem(task.place, f"{says}; read tasks.NAME.state in its when")
             elif not ends and other in closing:
                 yield Problem(
                     task.place, f"it needs '{other}', which begins after all others: put it into finally, too"

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from warrener.kinds import Kind
 from warrener.values.json_text import Json
-from warrener.values.problems import ENOUGH, Path, Problem
+from warrener.values.problems import ENOUGH, Path, Problem, printable
 from warrener.workflows.fields import workflow as fields
 from warrener.workflows.fields.params import Param, misplaced_secrets, param_problems
 from warrener.workflows.fields.repeat import FIRST
@@ -65,6 +65,7 @@ def asked_by(
     place = (*task.place, "for_each")
     sources = [((*place, "over"), each.over), *(((*place, "matrix", name), one) for name, one in each.matrix.items())]
     items: list[_Text] = [(path, text, compile_expression) for path, text in sources if isinstance(text, str)]
+    items += [((*place, field), file, compile_template) for field, file in each.files.items()]
     found = _names_in(texts, workflow, numbers, problems, each.name)
     problems.extend(_wrong_changes(task, found, workflow.params))
     return AskedNames(found, _names_in(items, workflow, numbers, problems))
@@ -141,8 +142,22 @@ def edges_of(
     task: WrittenTask, asks: References, workflow: fields.WrittenWorkflow, numbers: Mapping[str, int],
     problems: list[Problem],
 ) -> Edges:  # fmt: skip
-    """Return the tasks that a task needs, by their numbers in order, each with the condition of its edge."""
-    found: dict[int, str | None] = {numbers[name]: None for name in asks.tasks if name in numbers}
+    """Return the tasks that a task needs, by their numbers in order, each with the condition of its edge.
+
+    A task of `finally` reads the tasks before it without an edge: they have ended, in whatever way.
+    """
+    awaited, states = asks.tasks, asks.states
+    if task.for_each is not None and (maker := task.for_each.made_by) is not None:
+        awaited = awaited | {maker}
+        if maker not in numbers:
+            says = f"there is no task '{printable(maker)}'"
+            problems.append(Problem((*task.place, "for_each", "made_by"), says, maker, numbers))
+    if task.policy.closes and not task.policy.undoes:
+        awaited, states = awaited.intersection(workflow.closing), states.intersection(workflow.closing)
+    elif asks.so_far:
+        says = f"run.{min(asks.so_far)}: only a task of finally knows how its run went; name this one in finally"
+        problems.append(Problem(task.place, says))
+    found: dict[int, str | None] = {numbers[name]: None for name in awaited if name in numbers}
     for i, (name, condition) in enumerate(task.needs):
         place = (*task.place, "needs", i)
         if name in numbers:
@@ -151,7 +166,7 @@ def edges_of(
                 problems.extend(unknown_case(workflow.tasks[numbers[name]], condition, place))
         elif len(problems) <= ENOUGH:
             problems.append(Problem(place, f"there is no task '{name}'", name, numbers))
-    for name in sorted(asks.states - {need.task for need in task.needs}):
+    for name in sorted(states - {need.task for need in task.needs}):
         says = (
             f"tasks.{name}.state: add '{name}' to needs, and say which of its ends are meant: {{task: {name}, on: …}}"
         )

@@ -5,7 +5,7 @@
     workflows: {clean: clean.yaml}        a workflow of its own
 
 The program that submits the file of a workflow reads them, and only below its folder: a workflow may come from a
-stranger. A gateway never reads any.
+stranger. A gateway never reads any. A file with `made_by` is not there yet: see `item_files.py`.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def _lists(tasks: Any, folder: Folder, problems: list[Problem]) -> Iterator[tupl
     """Yield the tasks whose items are in a file, with these items."""
     for name, task in tasks.items() if isinstance(tasks, dict) else ():
         each = task.get("for_each") if isinstance(task, dict) else None
-        if not isinstance(each, dict) or "over" in each:
+        if not isinstance(each, dict) or "over" in each or "made_by" in each:
             continue
         kind = next((kind for kind in LISTS if isinstance(each.get(kind), str)), None)
         if kind is None:

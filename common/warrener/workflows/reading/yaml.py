@@ -18,14 +18,14 @@ import yaml
 
 from warrener.errors import InvalidWorkflow
 from warrener.files.folder import Folder
-from warrener.values.problems import MAX_DEPTH, Path, Problem, join, sentences
+from warrener.values.problems import MAX_DEPTH, Path, Problem, in_order, join, sentences
 from warrener.workflows.definition import Definition
 from warrener.workflows.fields.workflow import too_large
 from warrener.workflows.reading.attachments import attached
 from warrener.workflows.reading.mistakes import control_character, in_words, line_of, unquoted_template
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
     from warrener.values.json_text import Json
 
@@ -43,15 +43,19 @@ _WORDS: dict[str, Json] = {"": None, "~": None, "null": None, "true": True, "fal
 _STRING_TAGS = {"!", "tag:yaml.org,2002:str"}
 
 
-def read_workflow(path_or_text: FilePath | str, source: str | None = None) -> Definition:
+def read_workflow(
+    path_or_text: FilePath | str,
+    source: str | None = None,
+    check: Callable[[Definition], Iterable[Problem]] = lambda _: (),
+) -> Definition:
     """Read a workflow from a file (a Path) or from the text itself (a str).
 
     Raises InvalidWorkflow with all problems as `source:line: where: what`; `source` defaults to the path as
-    given.
+    given. `check` may find problems of a workflow that is right by itself.
     """
     if isinstance(path_or_text, FilePath):
         name = source or str(path_or_text)
-        text = _file_text(path_or_text, name)
+        text = file_text(path_or_text, name)
     else:
         name, text = source or "workflow", path_or_text
     value, lines = read_yaml(text, name)
@@ -59,17 +63,21 @@ def read_workflow(path_or_text: FilePath | str, source: str | None = None) -> De
         raise InvalidWorkflow([f"{name}: is empty; a workflow has workflow: and tasks:"])
     if not isinstance(value, dict):
         raise InvalidWorkflow([f"{name}:1: a workflow is a mapping with workflow: and tasks:"])
-    place = _places(name, lines)
+    place = places(name, lines)
     if isinstance(path_or_text, FilePath):
         problems: list[Problem] = []
         folder = Folder(path_or_text.parent)
         value = attached(value, folder, lambda other: read_yaml(folder.read(other), other)[0], problems)
         if problems:
             raise InvalidWorkflow(sentences(problems, place))
-    return Definition.parse(value, place=place)
+    definition = Definition.parse(value, place=place)
+    if found := list(check(definition)):
+        raise InvalidWorkflow(sentences(in_order(found, value), place))
+    return definition
 
 
-def _file_text(path: FilePath, name: str) -> str:
+def file_text(path: FilePath, name: str) -> str:
+    """Return the text of a file; raises InvalidWorkflow."""
     try:
         return path.read_text(encoding="utf-8-sig")
     except OSError as error:
@@ -81,7 +89,9 @@ def _file_text(path: FilePath, name: str) -> str:
         raise InvalidWorkflow([f"{name}: is no text in UTF-8 (byte {error.start})"]) from error
 
 
-def _places(name: str, lines: dict[Path, int]) -> Callable[[Path], str]:
+def places(name: str, lines: dict[Path, int]) -> Callable[[Path], str]:
+    """Return what writes a place as `name:line: where`."""
+
     def place(path: Path) -> str:
         known = next((path[:end] for end in range(len(path), -1, -1) if path[:end] in lines), ())
         where = f"{name}:{lines.get(known, 1)}"

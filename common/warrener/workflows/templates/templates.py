@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from jinja2 import nodes
 
+from warrener.runs import SoFar
 from warrener.values.problems import ENOUGH, Path, Problem, join, meant
 from warrener.workflows.recent import Recent
 from warrener.workflows.templates.expressions import RULES, TESTS, constant, value_of
@@ -51,6 +52,13 @@ class References:
     """Names besides the usual ones; a template of a map has one for its item."""
     attempt: bool = False
     """Whether the number of the attempt is used."""
+    so_far: frozenset[str] = frozenset()
+    """The fields of `run` that tell how it went."""
+
+    @property
+    def later(self) -> bool:
+        """Whether a value is known only once other tasks have ended."""
+        return bool(self.tasks or self.so_far)
 
     def __or__(self, other: References) -> References:
         return References(
@@ -60,6 +68,7 @@ class References:
             self.states | other.states,
             self.names | other.names,
             attempt=self.attempt or other.attempt,
+            so_far=self.so_far | other.so_far,
         )
 
 
@@ -190,15 +199,22 @@ def _scan_path(node: nodes.Node, depth: int) -> References:
 _DYNAMIC = object()
 
 
+def _of_run(keys: list[Any]) -> References:
+    first = keys[0] if keys else None
+    if first in RUN_FIELDS:
+        return References(run=frozenset([str(first)]))
+    if first in SoFar._fields:
+        return References(so_far=frozenset([str(first)]))
+    known, late = (", ".join(f"run.{field}" for field in fields) for fields in (RUN_FIELDS, SoFar._fields))
+    raise TemplateProblem(f"'{join(('run', *keys[:1]))}' is not known here; there are {known}, and in finally {late}")
+
+
 def _root(name: str, keys: list[Any]) -> References:
     first = keys[0] if keys else None
     if name == "params":
         return References(params=frozenset([first if isinstance(first, str) else "*"]))
     if name == "run":
-        if first not in RUN_FIELDS:
-            known = ", ".join(f"run.{field}" for field in RUN_FIELDS)
-            raise TemplateProblem(f"'{join(('run', *keys[:1]))}' is not known here; there are {known}")
-        return References(run=frozenset([str(first)]))
+        return _of_run(keys)
     if name == "tasks":
         if isinstance(first, str) and keys[1:2] in (["state"], ["states"]):
             return References(tasks=frozenset([first]), states=frozenset([first]))
@@ -244,7 +260,7 @@ def render(
 ) -> Json:
     """Return the value with every template in it rendered; failures are appended to `problems`.
 
-    `later`: templates with outputs of tasks stay as they are.
+    `later`: templates with ends of tasks, or the outcome of the run, stay as they are.
     """
     if isinstance(value, str):
         return _render_text(value, context, budget, path, problems, later=later) if OPEN in value else value
@@ -268,7 +284,7 @@ def _render_text(
         return text
     try:
         template = compile_template(text)
-        if later and template.asks.tasks:
+        if later and template.asks.later:
             return text
         return template.render(context, budget)
     except TemplateProblem as problem:

@@ -84,7 +84,7 @@ tasks:
         to: y
 """
     *others, last = problems(text)
-    assert last.startswith("f.yaml:12: tasks.b.stage[1]: exactly one of from and to has a scheme")
+    assert last.startswith("f.yaml:12: tasks.b.stage[1]: from or to needs a scheme")
     assert others == [
         "f.yaml:7: tasks.a.job.argv[1]: params.x: the workflow has no such parameter",
         "f.yaml:9: tasks.b.needs[1]: there is no task 'c'",

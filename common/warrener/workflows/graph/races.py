@@ -1,0 +1,127 @@
+"""Races: a job that may write its output while another one writes or reads the same file. The result would be chance.
+
+Only what is sure is a problem. So names that depend on more than the run are left alone, and tasks with `when`: perhaps
+only one of them runs.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import islice
+from pathlib import PurePosixPath
+from typing import NamedTuple
+
+from warrener.kinds import Kind
+from warrener.values.problems import Problem
+from warrener.workflows.fields.task_fields import WrittenTask
+from warrener.workflows.graph.branches import Edges, Ways, exclude_one_another
+from warrener.workflows.sections import OPEN
+from warrener.workflows.templates.templates import compile_template
+
+_MOST_WORK = 200_000
+"""Beyond so many steps the rest is not examined: then the job that ends last wins."""
+
+
+class _File(NamedTuple):
+    """A file or folder that a task names. Its text may be a template whose value is the same for all tasks of a run."""
+
+    n: int
+    text: str
+    is_output: bool
+
+
+def races(
+    tasks: Sequence[WrittenTask], edges: Sequence[Edges], ways: Sequence[Ways], groups: Mapping[str, int]
+) -> Iterator[Problem]:
+    """Yield a problem for each output that another task, or another item of its task, uses at the same time."""
+    files = list(dict.fromkeys(file for n, task in enumerate(tasks) for file in _files_of(n, task)))
+    if not any(file.is_output for file in files):
+        return
+    for file in files:
+        task = tasks[file.n]
+        if file.is_output and _has_items_at_once(task) and not _take_turns(task, task, groups):
+            item = task.for_each.name if task.for_each else task.behind.item if task.behind else ""
+            says = f"each item would write {file.text}: let the name tell them apart, as {{{{ {item} }}}} does"
+            yield Problem((*task.path, "outputs"), says)
+    before = _Before(edges)
+    for writer, file in islice(_pairs(files), _MOST_WORK):
+        if before.is_tired:
+            return
+        one, other = tasks[writer.n], tasks[file.n]
+        is_sure = not exclude_one_another(ways[writer.n], ways[file.n]) and one.policy.closes == other.policy.closes
+        if is_sure and not _take_turns(one, other, groups) and not before.orders(writer.n, file.n):
+            says = f"'{one.name}' may write {writer.text} at the same time: let one of the two need the other"
+            yield Problem((*other.path, "outputs" if file.is_output else "inputs"), f"{file.text}: {says}")
+
+
+def _files_of(n: int, task: WrittenTask) -> Iterator[_File]:
+    if task.kind is not Kind.JOB or task.when is not None or task.of is not None:
+        return
+    for field in ("inputs", "outputs"):
+        for text in task.section.get(field, ()):
+            if OPEN not in text:
+                yield _File(n, str(PurePosixPath(text)), field == "outputs")
+            elif not compile_template(text).asks.names:
+                yield _File(n, text, field == "outputs")
+
+
+def _pairs(files: Sequence[_File]) -> Iterator[tuple[_File, _File]]:
+    """Yield each output with the files of other tasks that are the same, lie in it, or have it in them.
+
+    Thousands of tasks may read one file, so inputs are compared with outputs only.
+    """
+    named: defaultdict[str, list[_File]] = defaultdict(list)
+    written: defaultdict[str, list[_File]] = defaultdict(list)
+    for file in files:
+        named[file.text].append(file)
+        if file.is_output:
+            written[file.text].append(file)
+    for file in files:
+        for other in named[file.text] if file.is_output else ():
+            if file.n != other.n and (file.n < other.n or not other.is_output):
+                yield file, other
+        others = named if file.is_output else written
+        for folder in PurePosixPath(file.text).parents if OPEN not in file.text else ():
+            for other in others.get(str(folder), ()):
+                if file.n != other.n:
+                    yield (file, other) if file.is_output else (other, file)
+
+
+def _has_items_at_once(task: WrittenTask) -> bool:
+    if task.for_each is None:
+        return task.behind is not None
+    over = task.for_each.over
+    return task.for_each.max_parallel != 1 and not (isinstance(over, (list, tuple)) and len(over) < 2)  # noqa: PLR2004
+
+
+def _take_turns(one: WrittenTask, other: WrittenTask, groups: Mapping[str, int]) -> bool:
+    """Tell whether a group lets only one of two tasks go on at a time."""
+    return any(groups.get(group) == 1 for group in {*one.policy.groups} & {*other.policy.groups})
+
+
+class _Before:
+    """Tells which tasks end before others begin."""
+
+    def __init__(self, edges: Sequence[Edges]) -> None:
+        self._edges = edges
+        self._needed: dict[int, set[int]] = {}
+        self._work = 0
+
+    @property
+    def is_tired(self) -> bool:
+        return self._work > _MOST_WORK
+
+    def orders(self, one: int, other: int) -> bool:
+        """Tell whether one of two tasks needs the other, by itself or by others; also if that takes too long."""
+        return one in self._all_needed(other) or other in self._all_needed(one) or self.is_tired
+
+    def _all_needed(self, n: int) -> set[int]:
+        if n not in self._needed:
+            found, left = self._needed.setdefault(n, set()), [n]
+            while left and not self.is_tired:
+                needs = self._edges[left.pop()]
+                self._work += 1 + len(needs)
+                left += needs.keys() - found
+                found.update(needs)
+        return self._needed[n]

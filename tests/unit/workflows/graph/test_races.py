@@ -1,0 +1,93 @@
+"""Jobs that name the same files: what would be chance is refused, and nothing else."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Any
+
+import pytest
+
+from growth import grows_too_fast
+from warrener.errors import InvalidWorkflow
+from warrener.workflows.definition import Definition
+from warrener.workflows.graph import races
+
+
+def job(inputs: list[str] | None = None, outputs: list[str] | None = None, **fields: Any) -> dict[str, Any]:
+    return {"job": {"argv": ["true"], "inputs": inputs or [], "outputs": outputs or []}, **fields}
+
+
+def problems(tasks: dict[str, Any], **top: Any) -> list[str]:
+    try:
+        Definition.parse({"workflow": "w", "params": {"p": "x"}, "tasks": tasks, **top})
+    except InvalidWorkflow as error:
+        return list(error.problems)
+    return []
+
+
+def writes(*outputs: str, **fields: Any) -> dict[str, Any]:
+    return job(outputs=list(outputs), **fields)
+
+
+@pytest.mark.parametrize(("one", "other"), [
+    ("done", "done"), ("done", "./done"), ("done", "done/x"), ("done/x/*.png", "done"), ("*.png", "*.png"),
+    ("{{ params.p }}", "{{ params.p }}"),
+])  # fmt: skip
+def test_two_tasks_that_may_write_the_same_at_the_same_time_are_refused(one: str, other: str) -> None:
+    (says,) = problems({"a": writes(one), "b": writes(other)})
+    assert "may write" in says
+    assert "at the same time: let one of the two need the other" in says
+
+
+@pytest.mark.parametrize("given", ["data", "data/x", "."])
+def test_an_input_that_another_task_may_write_meanwhile_is_refused(given: str) -> None:
+    if given == ".":
+        assert problems({"a": job([given])})
+        return
+    assert problems({"a": writes("data"), "b": job([given])}) == [
+        f"tasks.b.job.inputs: {given}: 'a' may write data at the same time: let one of the two need the other"
+    ]
+
+
+def test_what_is_in_order_may_have_the_same_files() -> None:
+    between = {"a": writes("x"), "b": {"needs": ["a"], "job": {"argv": ["true"]}}}
+    assert not problems({**between, "c": job(["x"], ["x"], needs=["b"]), "d": job(["x"], needs=["c"])})
+    assert not problems({"a": writes("x"), "last": writes("x")}, **{"finally": ["last"]})
+
+
+def test_of_tasks_of_which_one_runs_both_may_write_the_same() -> None:
+    switch = {"switch": {"on": "params.p", "cases": {"x": "left"}, "default": "right"}}
+    ways = {way: writes("x", needs=[{"task": "fork", "case": way}]) for way in ("left", "right")}
+    assert not problems({"fork": switch, **ways})
+    assert problems({"fork": switch, **ways, "always": writes("x", needs=["fork"])})
+    assert not problems({"a": writes("x", when="params.p == 'x'"), "b": writes("x", when="params.p != 'x'")})
+
+
+def test_tasks_that_take_turns_may_write_the_same() -> None:
+    tasks = {name: job(["sum"], ["sum"], group="one") for name in "ab"}
+    assert not problems(tasks, groups={"one": {"max": 1}})
+    assert problems(tasks, groups={"one": {"max": 2}})
+    assert not problems({name: writes("x") for name in "ab"}, max_parallel=1)
+
+
+def test_items_of_a_map_have_outputs_of_their_own() -> None:
+    (says,) = problems({"a": writes("x", for_each=[1, 2])})
+    assert "each item would write x: let the name tell them apart, as {{ item }} does" in says
+    assert not problems({"a": writes("x-{{ item }}", for_each=[1, 2])})
+    assert not problems({"a": writes("x", for_each=[1])})
+    assert not problems({"a": writes("x", for_each={"over": [1, 2], "max_parallel": 1})})
+    chain = {"a": writes("a-{{ n }}", for_each={"over": [1, 2], "as": "n"})}
+    assert not problems({**chain, "b": writes("b-{{ n }}", needs=[{"task": "a", "each": True}])})
+    assert "{{ n }}" in problems({**chain, "b": writes("b", needs=[{"task": "a", "each": True}])})[0]
+
+
+def test_a_large_workflow_is_examined_in_time() -> None:
+    chain = {f"t{n}": writes("x", needs=[f"t{n - 1}"] if n else []) for n in range(3_000)}
+    assert not problems(chain)
+
+
+def test_a_file_that_thousands_of_tasks_read_is_not_compared_with_itself() -> None:
+    def compare(number: int) -> None:
+        deque(races._pairs([races._File(n, "config/all", is_output=False) for n in range(number)]), maxlen=0)
+
+    assert not grows_too_fast(compare, 1_000, 4_000)
