@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import ast
 import os
-import select
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
 
+from waiting import until_now
 from warrener.targets import runner
-from warrener.targets.attempt_folder import program
 
 SOURCE = Path(runner.__file__)
 
@@ -33,7 +31,7 @@ def describe(folder: Path, argv: list[str]) -> Path:
 
 
 def launch(folder: Path) -> subprocess.Popen[bytes]:
-    argv = [sys.executable, "-I", "-S", program(), str(folder)]
+    argv = [sys.executable, "-I", "-S", str(SOURCE), str(folder)]
     return subprocess.Popen(
         argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, start_new_session=True, env={}
     )
@@ -62,7 +60,7 @@ def test_it_stays_small(tmp_path):
     process = launch(folder)
     try:
         assert process.stdout.readline()
-        select_until((folder / "printed.3").exists)
+        until_now((folder / "printed.3").exists)
         status = Path(f"/proc/{process.pid}/status").read_text()
         resident = int(status.partition("VmHWM:")[2].split()[0])
         assert resident < 12 * 1024
@@ -71,12 +69,14 @@ def test_it_stays_small(tmp_path):
         process.communicate(timeout=20)
 
 
-def test_a_second_runner_leaves_at_once(folder):
+def test_a_second_runner_leaves_at_once(tmp_path):
+    folder = describe(tmp_path / "attempt", ["sleep", "60"])
     first = launch(folder)
     assert first.stdout.readline()
     second = launch(folder)
     assert second.communicate(timeout=20) == (b"", b"")
     assert first.poll() is None
+    first.send_signal(signal.SIGTERM)
     first.communicate(timeout=20)
 
 
@@ -104,13 +104,6 @@ def test_its_own_json_is_json(text):
     import json
 
     assert json.loads(runner._json(text)) == (text or None)
-
-
-def select_until(condition) -> None:
-    end = time.monotonic() + 10
-    while not condition():
-        assert time.monotonic() < end
-        select.select([], [], [], 0.01)
 
 
 def test_a_lower_limit_of_the_host_stays() -> None:

@@ -14,7 +14,6 @@ import re
 import secrets
 import shutil
 import signal
-import struct
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -22,11 +21,12 @@ from typing import Any
 
 import structlog
 
-from warrener.files.regular import append_regular, entered, open_regular, read_regular, replace_regular
+from warrener.errors import Fenced
+from warrener.files.regular import entered, open_regular, read_regular, replace_regular, sync_disk
 from warrener.ids import AttemptRef, RunId
 from warrener.target import Ended, Job, Lost, PartEnd, Started, Used
-from warrener.targets import runner as runner_program
 from warrener.targets.job_files import write_files
+from warrener.targets.keepers import KeeperFolder
 from warrener.targets.processes import NOBODY, Process, boot, end_leftovers, lives, tell, works_in
 
 _OUTPUT = "output.json"
@@ -43,6 +43,7 @@ _LONGEST_S = 1e9
 _MOST_BYTES = 2**62
 _SILENT_S = 900.0
 """A runner of another host without a sign of life for this long is gone; clocks of hosts may differ by minutes."""
+_FEW = 10
 _UNFINISHED_S = 3600.0
 """A folder that has been in the making or removal for this long belongs to a worker that died over it."""
 
@@ -52,32 +53,71 @@ log = structlog.get_logger(__name__)
 # ── before the start ─────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def record_intent(folder: Path, job: Job, note: str, groups: Sequence[Path] = ()) -> None:
-    """Write the job's files, then let the attempt's folder appear, whole and on disk; unless it is there.
+def record_intent(
+    folder: Path, job: Job, note: str, groups: Sequence[Path] = (), *, heeds_s: float | None = None,
+    news: Path | None = None, keeper: KeeperFolder | None = None, sync: bool = True,
+) -> bool:  # fmt: skip
+    """Write the job's files, then let the attempt's folder appear, whole and on disk; return whether it was missing.
 
     `groups`: the control groups that hold the job to its resources. Without them, each of its processes has limits.
+    `heeds_s`: how often the runner looks whether its job is to end; None: a signal tells it. `news`: the file that it
+    makes after the end, if any. Without `sync`, the files are on disk only after `bring_to_disk`. Raises Fenced if
+    another worker is the `keeper`.
     """
     if folder.exists():
-        return  # the job may have changed its files since
+        return False  # the job may have changed its files since
     write_files(Path(job.folder), job.files)
     output = _own_output(folder)
-    for made in (folder.parent, output.parent.parent, output.parent):
-        made.mkdir(mode=0o700, parents=True, exist_ok=True)
     new = folder.with_name(f".new-{secrets.token_hex(8)}")
-    new.mkdir(mode=0o700)
+    for made in (output.parent, new):
+        if not made.parent.exists():
+            made.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        made.mkdir(mode=0o700, exist_ok=True)
     try:
         with entered(new) as inside:
-            replace_regular(inside, "spec", _spec(job, output, groups), sync=True)
-            replace_regular(inside, "note", note.encode(), sync=True)
-            replace_regular(inside, "lease", _lease(job.lease_until_s), sync=True)
-            os.fsync(inside)
+            replace_regular(inside, "lease", _lease(job.lease_until_s))  # it ends with this boot of the host
+            more = [*_looks(heeds_s, news, keeper), f"note={note}"]
+            said = _spec(job, output, groups) + as_records(more)
+            replace_regular(inside, "spec", said, sync=sync)  # one file, as each sync takes long
+            if sync:
+                os.fsync(inside)
+        if keeper is not None:
+            keeper.check()
         new.rename(folder)  # fails if the folder is there by now: it is not empty
-        with entered(folder.parent) as above:
-            os.fsync(above)
-    except OSError:
+        if sync:
+            with entered(folder.parent) as above:
+                os.fsync(above)
+    except (Fenced, OSError) as error:
         shutil.rmtree(new, ignore_errors=True)
-        if not folder.exists():
+        if isinstance(error, Fenced) or not folder.exists():
             raise
+        return False
+    return True
+
+
+def _looks(heeds_s: float | None, news: Path | None, keeper: KeeperFolder | None) -> list[str]:
+    """Return what a runner needs whose worker cannot signal it: where to look, how often, and where to tell its end."""
+    said = [] if heeds_s is None else [f"heeds_s={heeds_s}"]
+    if keeper is not None and keeper.orphan_after_s is not None:
+        said += [f"keeper={keeper.alive}", f"orphan_after_s={keeper.orphan_after_s}"]
+    return said + ([] if news is None else [f"news={news}"])
+
+
+def bring_to_disk(folders: Sequence[Path]) -> None:
+    """Wait until the intents of some attempts are on disk; raises OSError.
+
+    A few are written each by itself. For many, the whole file system is: that is one wait instead of thousands.
+    """
+    with entered(folders[0].parent) as above:
+        if len(folders) > _FEW:
+            sync_disk(above)
+            return
+        for folder in folders:
+            with entered(folder) as inside:
+                with open_regular("spec", folder=inside) as file:
+                    os.fsync(file.fileno())
+                os.fsync(inside)
+        os.fsync(above)
 
 
 def _own_output(folder: Path) -> Path:
@@ -114,10 +154,11 @@ def _spec(job: Job, output: Path, groups: Sequence[Path]) -> bytes:
         records.append(f"data_bytes={job.resources.memory_bytes}")
     if job.resources.disk_bytes is not None:
         records.append(f"file_bytes={job.resources.disk_bytes}")
-    return _records(records)
+    return as_records(records)
 
 
-def _records(records: Sequence[str]) -> bytes:
+def as_records(records: Sequence[str]) -> bytes:
+    """Write texts as the runner reads them; raises OSError for the character NUL."""
     if any("\0" in record for record in records):
         raise OSError("its command or environment contains the character NUL, which no process can be given")
     return b"".join(os.fsencode(record) + b"\0" for record in records)
@@ -125,39 +166,20 @@ def _records(records: Sequence[str]) -> bytes:
 
 @contextlib.contextmanager
 def secrets_file(job: Job) -> Iterator[int]:
-    """Lend a file that exists in memory only."""
-    file = os.memfd_create("secrets", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+    """Lend a file that exists in memory only; without secrets, an empty one."""
+    if job.secrets:
+        file = os.memfd_create("secrets", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+    else:
+        file = os.open(os.devnull, os.O_RDONLY)
     try:
-        with os.fdopen(file, "wb", closefd=False) as writer:
-            writer.write(_records([f"{name}={value}" for name, value in job.secrets.items()]))
-        os.lseek(file, 0, os.SEEK_SET)
-        fcntl.fcntl(file, fcntl.F_ADD_SEALS, fcntl.F_SEAL_WRITE | fcntl.F_SEAL_GROW | fcntl.F_SEAL_SHRINK)
+        if job.secrets:
+            with os.fdopen(file, "wb", closefd=False) as writer:
+                writer.write(as_records([f"{name}={value}" for name, value in job.secrets.items()]))
+            os.lseek(file, 0, os.SEEK_SET)
+            fcntl.fcntl(file, fcntl.F_ADD_SEALS, fcntl.F_SEAL_WRITE | fcntl.F_SEAL_GROW | fcntl.F_SEAL_SHRINK)
         yield file
     finally:
         os.close(file)
-
-
-def open_log(folder: Path) -> int:
-    """Open the file for the runner's own trouble."""
-    with entered(folder) as inside:
-        return append_regular("runner.log", folder=inside)
-
-
-def program() -> str:
-    """Return the runner's compiled file if Python could keep one: it starts in half the time."""
-    source, compiled = str(runner_program.__file__), getattr(runner_program, "__cached__", None)
-    return compiled if compiled and _is_of(Path(compiled), Path(source)) else source
-
-
-def _is_of(compiled: Path, source: Path) -> bool:
-    """Tell whether a compiled file is that of a source; an old one stays where Python may not write."""
-    try:
-        with compiled.open("rb") as file:
-            flags, changed_s, size_bytes = struct.unpack("<4xIII", file.read(16))
-        now = source.stat()
-    except (OSError, struct.error):
-        return False
-    return bool(flags) or (changed_s, size_bytes) == (int(now.st_mtime) & 0xFFFFFFFF, now.st_size & 0xFFFFFFFF)
 
 
 # ── what is there ────────────────────────────────────────────────────────────────────────────────────────────────
@@ -177,8 +199,13 @@ def attempts_in(attempts: Path) -> Iterator[Started]:
 
 def _found(ref: AttemptRef, folder: Path) -> Started:
     """Return an attempt from its folder: a damaged note as it is, a damaged lease as one that is over."""
-    note = (_read(folder, "note", _NOTE_BYTES) or b"").decode(errors="replace")
-    return Started(ref, note, _read_lease(folder))
+    return Started(ref, _read_note(folder).decode(errors="replace"), _read_lease(folder))
+
+
+def _read_note(folder: Path) -> bytes:
+    """Return the last record of the spec; attempts of Warrener 0.1.0 have a file for it, until 0.3."""
+    old = _read(folder, "note", _NOTE_BYTES)
+    return (_read(folder, "spec", _NOTE_BYTES) or b"").rpartition(b"\0note=")[2].rstrip(b"\0") if old is None else old
 
 
 def is_old(folder: Path) -> bool:
@@ -243,7 +270,7 @@ def is_at_work(folder: Path) -> bool:
 def _shows_life(folder: Path) -> bool:
     with contextlib.suppress(OSError):
         shown_s = time.time() - (folder / "runner").lstat().st_mtime
-        return shown_s < _SILENT_S and _read_end(folder) is None
+        return shown_s < _SILENT_S and read_end(folder) is None
     return False
 
 
@@ -255,7 +282,7 @@ def has_runner(folder: Path) -> bool:
 # ── the end ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _read_end(folder: Path) -> Ended | None:
+def read_end(folder: Path) -> Ended | None:
     """Return how an attempt ended; None if its runner has not said so, or another program has written there."""
     try:
         end = json.loads(_read(folder, "end.json") or b"")
@@ -296,7 +323,7 @@ def _read_used(end: dict[str, Any]) -> Used | None:
 
 def settle(folder: Path, process: Process) -> Ended | Lost:
     """Return how an attempt ended whose runner is gone, once all of its processes are gone."""
-    ended = _read_end(folder)
+    ended = read_end(folder)
     if ended is not None:
         return ended
     _end_leftovers(folder, process)
@@ -329,6 +356,14 @@ def read_progress(folder: Path) -> str:
     return lines[-1].decode(errors="replace") if lines else ""
 
 
+def last_sign(folder: Path) -> int:
+    """Return when the runner has shown life, by the clock of its own host; 0 before it began."""
+    try:
+        return (folder / "runner").stat(follow_symlinks=False).st_mtime_ns
+    except OSError:
+        return 0
+
+
 def _end_leftovers(folder: Path, process: Process) -> None:
     """End the processes that a dead runner has left of its command."""
     outputs = (_own_output(folder), folder / _OUTPUT)
@@ -346,15 +381,20 @@ def _is_full(folder: Path) -> bool:
 
 def tell_to_stop(folder: Path, reason: str, process: Process | None) -> None:
     """Leave the reason for a stop, and wake the runner; with a full disk the job ends without a reason."""
-    try:
-        _write(folder, "stop", reason.encode())
-    except OSError as error:
-        log.warning("a job is stopped without its reason", folder=str(folder), error=str(error))
+    note_stop(folder, reason)
     record = process or _read_record(folder)
     if record is None:
         return  # a runner checks for `stop` before it starts the command
     tell(record, signal.SIGTERM)
     tell(record, signal.SIGCONT)  # the job may have frozen its runner
+
+
+def note_stop(folder: Path, reason: str) -> None:
+    """Leave the reason for a stop."""
+    try:
+        _write(folder, "stop", reason.encode())
+    except OSError as error:
+        log.warning("a job is stopped without its reason", folder=str(folder), error=str(error))
 
 
 def remove(folder: Path) -> None:
@@ -363,8 +403,19 @@ def remove(folder: Path) -> None:
     with contextlib.suppress(FileNotFoundError):
         folder.rename(gone)
     for left in (gone, _own_output(folder).parent):
-        with contextlib.suppress(RecursionError):  # a job can nest folders as deep as it likes
-            shutil.rmtree(left, ignore_errors=True)
+        try:
+            _remove_files(left)
+        except OSError:
+            with contextlib.suppress(RecursionError):  # a job can nest folders as deep as it likes
+                shutil.rmtree(left, ignore_errors=True)
+
+
+def _remove_files(folder: Path) -> None:
+    """Remove a folder that has only files, as most do, in half the time of `rmtree`; raises OSError for any other."""
+    with entered(folder) as inside:
+        for name in os.listdir(inside):  # noqa: PTH208 - it is a descriptor
+            os.unlink(name, dir_fd=inside)
+    folder.rmdir()
 
 
 def _remove_unfinished(folder: Path) -> None:

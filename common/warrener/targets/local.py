@@ -13,32 +13,39 @@ the runner's record in it appears at most once. These two decide the state of an
 from __future__ import annotations
 
 import asyncio
+import itertools
 import os
 import signal
-import sys
 from collections.abc import Collection, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Literal
 
 import structlog
 
-from warrener.errors import Cause, TaskFailed
+from warrener.errors import Cause, Fenced, TaskFailed
 from warrener.ids import AttemptRef
-from warrener.target import CannotTell, Ended, Job, Lost, Recorded, Seen, Started, State
+from warrener.target import CannotTell, Ended, Job, Lost, Postponed, Recorded, Seen, Started, State
 from warrener.targets import attempt_folder as disk
 from warrener.targets.control_groups import ControlGroups
-from warrener.targets.processes import Process, lives, readable, tell
+from warrener.targets.keepers import AGAIN_S, KeeperFolder
+from warrener.targets.processes import NOBODY, Process, lives, readable, tell
 from warrener.targets.processes import ended as process_ended
 from warrener.targets.record import OldRecordReader, RecordReader
+from warrener.targets.starter import Starter
 
-STARTING_AT_ONCE = 4
-"""Loading a program holds the event loop for a moment: other tasks get their turn in between."""
+STARTING_AT_ONCE = 50
+"""The socket to the starter has room for some hundred messages."""
+WRITING_AT_ONCE = 24
+"""Intents wait for the disk, and those that wait together share a write of the file system's journal."""
 START_WITHIN_S = 30.0
 """A runner that takes longer hangs, as on a dead file system; the attempt then never starts."""
 
 END_WITHIN_S = 45.0
 """A runner that does not end its job within this time was frozen by the job or hangs; it is killed."""
 _AGAIN_S = 1.0
+_End = asyncio.Task[Ended | Lost | CannotTell]
 
 log = structlog.get_logger(__name__)
 
@@ -47,26 +54,34 @@ class LocalTarget:
     """Runs jobs on this host.
 
     `attempts` is the folder of the attempts' folders. `groups` hold jobs to their resources; without them, only each
-    process of a job has limits.
+    process of a job has limits. `keeper`: for jobs that are another host's, the name of their worker.
     """
 
-    def __init__(self, attempts: Path, groups: ControlGroups | None = None) -> None:
-        self._attempts, self._groups = attempts.absolute(), groups
-        self._children: set[int] = set()
+    def __init__(self, attempts: Path, groups: ControlGroups | None = None, keeper: KeeperFolder | None = None) -> None:
+        self._attempts, self._groups, self._keeper = attempts.absolute(), groups, keeper
         self._runners: dict[AttemptRef, Process] = {}
         """The runners of this life, as their pipes named them: a job could change their files."""
-        self._ends: dict[AttemptRef, asyncio.Task[Ended | Lost | CannotTell]] = {}
+        self._ends: dict[AttemptRef, _End] = {}
         self._kills: dict[AttemptRef, asyncio.TimerHandle] = {}
         """The timers that kill runners which do not end their jobs."""
         self._old: set[AttemptRef] = set()
+        self._starter = Starter(self._attempts)
         self._turns = asyncio.Semaphore(STARTING_AT_ONCE)
+        self._writing = ThreadPoolExecutor(WRITING_AT_ONCE, "intents")
 
-    async def start(self, ref: AttemptRef, job: Job, *, note: str) -> Started:
+    async def start(self, ref: AttemptRef, job: Job, *, note: str) -> Started | Postponed:
+        if job.options:
+            says = f"it chooses a {min(job.options)}, and its worker has no batch system; remove `options`"
+            raise TaskFailed(Cause.REFUSED, says)
         folder = self.folder_of(ref)
         try:
-            if not await asyncio.to_thread(_prepare, folder, job, note, self._groups):
+            loop = asyncio.get_running_loop()
+            prepare = partial(_prepare, folder, job, note, self._groups, self._keeper)
+            if not await loop.run_in_executor(self._writing, prepare):
                 async with self._turns:
                     await self._launch(ref, folder, job)
+        except Fenced as error:
+            return Postponed(str(error), AGAIN_S)
         except OSError as error:
             raise TaskFailed(
                 Cause.ERROR,
@@ -77,11 +92,9 @@ class LocalTarget:
 
     async def look(self, jobs: Collection[Started], within_s: float) -> Mapping[AttemptRef, State]:
         ends = {job.ref: await self._end(job.ref) for job in jobs}
-        waiting = {end for end in ends.values() if end is not None}
         if not within_s:
-            over = {end for ref, end in ends.items() if end is not None and not lives(self._runners[ref])}
-            await asyncio.gather(*over)
-        elif waiting:
+            return dict(zip(ends, await asyncio.gather(*itertools.starmap(self._now, ends.items())), strict=True))
+        if waiting := {end for end in ends.values() if end is not None}:
             await asyncio.wait(waiting, timeout=within_s, return_when=asyncio.FIRST_COMPLETED)
         else:
             await asyncio.sleep(within_s)
@@ -99,6 +112,8 @@ class LocalTarget:
             log.warning("the lease of a job cannot be written", attempt=str(job.ref), error=str(error))
 
     async def end(self, job: Started, reason: Literal["cancelled", "not yours"]) -> None:
+        if await self._is_fenced():
+            return
         if job.ref not in self._kills:
             self._kills[job.ref] = asyncio.get_running_loop().call_later(END_WITHIN_S, self._kill, job.ref)
         await asyncio.to_thread(disk.tell_to_stop, self.folder_of(job.ref), reason, self._runners.get(job.ref))
@@ -107,16 +122,20 @@ class LocalTarget:
         return await asyncio.to_thread(self._found)
 
     async def forget(self, job: Started) -> None:
+        if await self._is_fenced():
+            return
         self._runners.pop(job.ref, None)
         for kept in (self._kills.pop(job.ref, None), self._ends.pop(job.ref, None)):
             if kept is not None:
                 kept.cancel()
         await asyncio.to_thread(self._remove, self.folder_of(job.ref))
-        self._reap()
 
     def folder_of(self, ref: AttemptRef) -> Path:
         """Return the folder with an attempt's files; `warrener.targets.runner` lists them."""
         return self._attempts / ref.file_name
+
+    async def _is_fenced(self) -> bool:
+        return self._keeper is not None and await asyncio.to_thread(self._keeper.is_fenced)
 
     def _remove(self, folder: Path) -> None:
         disk.remove(folder)
@@ -128,28 +147,39 @@ class LocalTarget:
         self._old = {job.ref for job in found if disk.is_old(self.folder_of(job.ref))}
         return found
 
-    async def _end(self, ref: AttemptRef) -> asyncio.Task[Ended | Lost | CannotTell] | None:
+    async def _end(self, ref: AttemptRef) -> _End | None:
         """Return the wait for the end of a job; None if it was never started."""
         runner = self._runners.get(ref)
         if runner is None:
             folder = self.folder_of(ref)
             if ref not in self._kills and not await asyncio.to_thread(disk.has_runner, folder):
                 return None
-            runner = self._runners.setdefault(ref, await asyncio.to_thread(disk.record_of, folder))
+            try:
+                runner = self._runners.setdefault(ref, await asyncio.to_thread(disk.record_of, folder))
+            except OSError as error:
+                return asyncio.create_task(_silence(error))
         end = self._ends.get(ref)
         if end is None:
             end = self._ends[ref] = asyncio.create_task(self._ended(ref, runner))
         return end
 
+    async def _now(self, ref: AttemptRef, end: _End | None) -> State:
+        """Return the state of a job at this moment; `end` is the wait for its end."""
+        try:
+            if end is not None and not lives(self._runners.get(ref, NOBODY)):
+                await asyncio.wait([end])
+        except OSError as error:
+            return _cannot_tell(error)
+        return _state(end)
+
     async def _ended(self, ref: AttemptRef, runner: Process) -> Ended | Lost | CannotTell:
         try:
             await process_ended(runner)
             ended = await asyncio.to_thread(disk.settle, self.folder_of(ref), runner)
-        except OSError as error:  # no descriptor is left, say
-            await asyncio.sleep(_AGAIN_S)
+        except OSError as error:
+            silence = await _silence(error)
             self._ends.pop(ref, None)
-            return CannotTell(f"its runner cannot be waited for: {error}")
-        self._reap()
+            return silence
         return ended
 
     def _kill(self, ref: AttemptRef) -> None:
@@ -160,70 +190,63 @@ class LocalTarget:
 
     async def _launch(self, ref: AttemptRef, folder: Path, job: Job) -> None:
         """Start a runner, and wait until it, or another one, has the attempt."""
-        told, tell = os.pipe()
-        said = -1
-        try:
-            said = await asyncio.to_thread(disk.open_log, folder)
-            with disk.secrets_file(job) as secrets:
-                argv = [sys.executable, "-I", "-S", disk.program(), str(folder)]
-                ends = ((secrets, 0), (tell, 1), (said, 2))
-                # This neither copies our process nor leaves an object that must be waited for.
-                pid = os.posix_spawn(  # noqa: ASYNC221 - it returns as soon as the program is loaded
-                    sys.executable,
-                    argv,
-                    {},  # no variable of the worker: one may hold a password
-                    file_actions=[(os.POSIX_SPAWN_DUP2, end, number) for end, number in ends],
-                    setsid=True,
-                    setsigmask=[],
-                    setsigdef=[signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGCHLD],
-                )
-                self._children.add(pid)
-            os.close(tell)
-            tell = -1
-            await self._taken(ref, folder, pid, told)
-        finally:
-            for end in (told, tell, said):
-                if end >= 0:
-                    os.close(end)
-            self._reap()
+        said = b""
+        for _ in range(2):  # the starter can die over it
+            said = await self._asked(folder, job)
+            record = disk.read_record(said)
+            if record is not None:
+                self._runners[ref] = record
+                return
+            if await asyncio.to_thread(disk.has_runner, folder):
+                return
+        why = said.decode(errors="replace") or await asyncio.to_thread(disk.last_words, folder)
+        raise OSError(f"the runner ended at once: {why or 'the log of this worker may say why'}")
 
-    async def _taken(self, ref: AttemptRef, folder: Path, pid: int, told: int) -> None:
+    async def _asked(self, folder: Path, job: Job) -> bytes:
+        """Have a runner forked, and return what it says of itself; empty if it ended before."""
+        told, tell = os.pipe()
         try:
+            try:
+                with disk.secrets_file(job) as secrets:
+                    self._starter.fork(folder, secrets, tell)
+            finally:
+                os.close(tell)
             async with asyncio.timeout(START_WITHIN_S):
                 await readable(told)
+            return os.read(told, 200)
         except TimeoutError:
-            os.kill(pid, signal.SIGKILL)  # it is a child that was not waited for: the number is still its own
+            self._starter.kill()
             if (await asyncio.to_thread(disk.record_of, folder)).pid == 0:
-                raise OSError(f"the runner did nothing for {START_WITHIN_S:g} s; it was killed") from None
-            return
-        record = disk.read_record(os.read(told, 200))
-        if record is not None:
-            self._runners[ref] = record
-        elif not await asyncio.to_thread(disk.has_runner, folder):
-            raise OSError(f"the runner ended at once: {await asyncio.to_thread(disk.last_words, folder)}")
-
-    def _reap(self) -> None:
-        for pid in tuple(self._children):
-            try:
-                gone = os.waitpid(pid, os.WNOHANG)[0]
-            except ChildProcessError:
-                gone = pid
-            if gone:
-                self._children.discard(pid)
+                raise OSError(f"the runner did nothing for {START_WITHIN_S:g} s; it will never start") from None
+            return b""
+        finally:
+            os.close(told)
 
 
-def _prepare(folder: Path, job: Job, note: str, groups: ControlGroups | None) -> bool:
+def _prepare(folder: Path, job: Job, note: str, groups: ControlGroups | None, keeper: KeeperFolder | None) -> bool:
     """Write the intent down; return whether a runner has the attempt already."""
     if disk.has_runner(folder):
         return True
-    disk.record_intent(folder, job, note, groups.make(folder.name, job.resources) if groups else ())
+    made = groups.make(folder.name, job.resources) if groups else ()
+    if disk.record_intent(folder, job, note, made, keeper=keeper):
+        return False
     taken = disk.has_runner(folder)
     if not taken:
         disk.write_lease(folder, job.lease_until_s)
     return taken
 
 
-def _state(end: asyncio.Task[Ended | Lost | CannotTell] | None) -> State:
+async def _silence(error: OSError) -> CannotTell:
+    await asyncio.sleep(_AGAIN_S)  # whoever asks again at once would hear the same
+    return _cannot_tell(error)
+
+
+def _cannot_tell(error: OSError) -> CannotTell:
+    """Return the answer when no descriptor is left, say."""
+    return CannotTell(f"its runner cannot be looked at: {error}")
+
+
+def _state(end: _End | None) -> State:
     if end is None:
         return Seen("waiting", "it was not started yet")
     if not end.done():

@@ -10,10 +10,9 @@ import signal
 import time
 from collections.abc import Iterator
 from collections.abc import Set as AbstractSet
+from functools import cache
 from pathlib import Path
 from typing import NamedTuple
-
-from warrener.targets import runner as runner_program
 
 
 class Process(NamedTuple):
@@ -28,6 +27,12 @@ NOBODY = Process(0, "", "")
 """Stands in the record of an attempt that must never start."""
 
 
+@cache
+def this_process() -> Process:
+    """Return this process. Raises OSError."""
+    return Process(os.getpid(), _start_time(os.getpid()), boot())
+
+
 async def ended(process: Process) -> None:
     """Wait until a process, child or not, has ended."""
     with opened(process) as pidfd:
@@ -37,7 +42,7 @@ async def ended(process: Process) -> None:
 
 @contextlib.contextmanager
 def opened(process: Process) -> Iterator[int | None]:
-    """Lend a descriptor of exactly this process; None if it is gone."""
+    """Lend a descriptor of exactly this process; None if it is gone. Raises OSError if no descriptor is left."""
     if process.pid == 0 or process.boot != boot():
         yield None
         return
@@ -133,12 +138,14 @@ def _processes() -> list[int]:
 
 
 def _start_time(pid: int) -> str:
+    """Return the start time as a runner records it; empty if the process is gone. Raises OSError."""
     try:
-        return runner_program.started_at(pid)
-    except (ProcessLookupError, IndexError):
+        return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[19].decode()
+    except (FileNotFoundError, ProcessLookupError, PermissionError):
         return ""
 
 
+@cache
 def boot() -> str:
-    """Return the id of this host's boot."""
-    return runner_program.read_text("/proc/sys/kernel/random/boot_id")
+    """Return the id of this host's boot. Raises OSError."""
+    return Path("/proc/sys/kernel/random/boot_id").read_text().strip()

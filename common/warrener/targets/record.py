@@ -38,6 +38,16 @@ class RecordReader:
         """Bytes of the last piece that were not read yet."""
         self._seen = [0, 0]
 
+    @property
+    def place(self) -> list[int]:
+        """How far it has read, for another reader that goes on from there."""
+        return [self._number, self._open, self._offset, self._stream, self._left, *self._seen]
+
+    @place.setter
+    def place(self, place: list[int]) -> None:
+        self._number, is_open, self._offset, self._stream, self._left, *self._seen = place
+        self._open = bool(is_open)
+
     def read(self, most: int) -> Sequence[Piece]:
         pieces: list[Piece] = []
         with contextlib.suppress(OSError), entered(self._folder) as folder:

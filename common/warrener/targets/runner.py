@@ -2,16 +2,17 @@
 
     python -I -S runner.py <attempt folder>
 
-It outlives its worker, so it imports nothing of warrener and as little as it can of the standard library: it
-must start in milliseconds and stay small, as there is one for each running job. Its worker speaks to it by
-files in the attempt's folder, each replaced by an atomic rename. The command runs as the same user and could reach
-them: a file is opened through no link, without waiting, and only if it is a file.
+On its worker's host it is forked from the starter (`starter_program.py`), which has this module loaded. Nodes of a
+batch system start it as above. It outlives its worker, so it imports nothing of warrener, and as little as it can of
+the standard library: it must stay small, as there is one for each running job. Its worker speaks to it by files in the
+attempt's folder, each replaced by an atomic rename. The command runs as the same user and could reach them: a file is
+opened through no link, without waiting, and only if it is a file.
 
-    spec        what to run: records `key=value`, each ended by NUL; on disk before the runner starts
+    spec        what to run: records `key=value`, each ended by NUL; on disk before the runner starts. The last one,
+                `note`, is for the worker
     lease       until when, on the boot-time clock (and the boot it was counted in)
     stop        why to end now; SIGTERM makes the runner look
     runner      pid, start time and boot of the one runner that this attempt has; appears with its content or not at all
-    command     pid and start time of the command
     printed.N   the first half and the newest half of what the command prints (see `Record`)
     end.json    how it ended; after it, nothing of the command is left
 
@@ -27,6 +28,9 @@ in turn, and a stop or the end of the lease ends all of them. Each part ends wit
 
 The command is held to its resources by control groups, if the worker made some, and by the kernel's limits for each
 process. The runner stays outside the groups, so that it can tell what became of the command.
+
+A job that runs elsewhere than its worker has no lease. Its runner looks now and then whether anybody still looks after
+it (see `Keeper`).
 
 The wait is one poll on the pipes and on the signals' wake-up descriptor. It is capped, because poll does not count the
 time that the machine was suspended, and the lease does.
@@ -48,15 +52,17 @@ else:
     import _signal as signal  # `signal` makes enums of all numbers, which takes a third of the start
 
 # pathlib and contextlib would take longer to import than all the rest.
-# ruff: noqa: PTH104, PTH106, PTH108, PTH208, SIM105
+# ruff: noqa: PTH104, PTH106, PTH108, PTH118, PTH208, SIM105
 
 IGNORED = (signal.SIGHUP, signal.SIGINT, signal.SIGPIPE, signal.SIGXFSZ)
 HEARD = (signal.SIGTERM, signal.SIGCHLD)
 LOOK_AGAIN_S = 5.0
 SHOWS_LIFE_S = 60.0
+LOOKS_A_LIFE = 12  # where no signal comes from its worker, it shows life once in so many looks at `stop`
 LEASE_GRACE_S = 2.0  # the owner places the task anew soon after the lease: the usual grace could be too long
 LEFTOVERS_S = 0.1  # a `tee` behind the command may still write what it has read
 LOOK_FIRST_S = 0.05
+LOOK_FOR_KEEPER_S = 300.0  # and sooner where a job soon counts as orphaned: a file server has other things to do
 UNKILLABLE_S = 30.0  # a process that hangs in the kernel cannot be waited for for ever
 CHUNK_BYTES = 64 * 1024
 FILE_BYTES = 1024 * 1024  # of what is printed, in one file of the record
@@ -76,6 +82,7 @@ WORDS = {
         " or the loader of a binary"
     ),
 }
+TOLD_BY_OTHERS = "another program than its worker told the runner to end (SIGTERM); the command was ended"
 NO_INTERPRETER = 79  # ELIBACC; the kernel says ENOENT, as if the command itself were not there
 
 
@@ -206,6 +213,26 @@ class Usage:
         return sum(int(line[1]) for line in lines if len(line) == 2 and line[0] in words)  # noqa: PLR2004 - a word, a number
 
 
+class Keeper:
+    """The worker that looks after the jobs of another host. The file with its words changes as long as there is one."""
+
+    def __init__(self, file: str, orphan_after_s: float) -> None:
+        self._file, self._orphan_after_s = file, orphan_after_s
+        self._said = read_bytes(file, SPEC_BYTES)
+        self._heard = self._next = time.monotonic()
+
+    def is_gone(self, now: float) -> bool:
+        """Look at the file, if it is time; return whether it has stood still for too long."""
+        if now < self._next:
+            return False
+        # Many runners begin together: their looks spread.
+        self._next = now + min(LOOK_FOR_KEEPER_S, self._orphan_after_s / 10) * (0.75 + os.urandom(1)[0] / 512)
+        said = read_bytes(self._file, SPEC_BYTES)
+        if said and said != self._said:
+            self._said, self._heard = said, now
+        return now - self._heard >= self._orphan_after_s
+
+
 class Runner:
     """The life of one attempt, from its spec to its end."""
 
@@ -228,6 +255,12 @@ class Runner:
         self._timeout_s = float(spec["timeout_s"][0]) if "timeout_s" in spec else None
         self._grace_s = float(spec["grace_s"][0])
         self._usage = Usage(spec.get("group", []))
+        # How often it looks whether to end, where no signal comes from its worker.
+        self._heeds_s = float(spec["heeds_s"][0]) if "heeds_s" in spec else None
+        self._keeper = None
+        if "keeper" in spec:
+            self._keeper = Keeper(os.fsdecode(spec["keeper"][0]), float(spec["orphan_after_s"][0]))
+        self._news = spec["news"][0] if "news" in spec else None  # a file by which that worker hears of the end
         self._limits = [(kind, int(spec[name][0])) for name, kind in LIMITS.items() if name in spec]
         self._wakeup = wakeup
         self._poll = select.poll()
@@ -258,6 +291,7 @@ class Runner:
             raise
         finally:
             self._finish()
+            self._tell()
 
     def _do(self, part: str) -> int:
         """Run one part until nothing of it is left, unless the attempt is to end; return its exit code."""
@@ -312,7 +346,6 @@ class Runner:
         for end in (out_end, err_end, refuse):
             os.close(end)
         self._refusals = refusals
-        write_atomically("command", f"{self._command} {started_at(self._command)}\n")
 
     def _become_the_command(self, runner: int, out: int, err: int, refuse: int) -> None:
         step = b"start"
@@ -334,7 +367,7 @@ class Runner:
             step = b"folder"
             os.chdir(self._folder)
             step = b"command"
-            os.execvpe(self._argv[0], self._argv, self._env)  # noqa: S606 - no shell is the point
+            execute(self._argv, self._env)
         except OSError as error:
             is_there = step == b"command" and b"/" in self._argv[0] and os.access(self._argv[0], os.F_OK)
             why = NO_INTERPRETER if is_there and isinstance(error, FileNotFoundError) else error.errno or 0
@@ -343,14 +376,18 @@ class Runner:
             os._exit(127)
 
     def _hold(self) -> None:
-        shown = time.monotonic()
+        shown = heeded = time.monotonic()
+        shows_s = SHOWS_LIFE_S if self._heeds_s is None else LOOKS_A_LIFE * self._heeds_s
         while True:
             self._reap()
             now = time.monotonic()
             self._usage.look(now)
-            if now >= shown + SHOWS_LIFE_S:
+            if now >= shown + shows_s:
                 shown = now
                 show_life()
+            if self._heeds_s is not None and now >= heeded + self._heeds_s:
+                heeded = now
+                self._heed_stop(told=False)
             if self._alone or (self._kill_at is not None and now >= self._kill_at):
                 return
             if self._status is not None:
@@ -393,6 +430,9 @@ class Runner:
         if self._save_at is not None and self._save_every_s is not None and now >= self._save_at:
             self._save_at = now + self._save_every_s
             send(self._command, self._save_signal)
+        if self._keeper is not None and self._keeper.is_gone(now):
+            self._end("orphaned", self._grace_s)
+            return
         if boot_s() >= self._lease:
             try:
                 self._lease = read_lease()
@@ -408,7 +448,7 @@ class Runner:
                 self._end("timeout", self._grace_s)
 
     def _pause_ms(self) -> int:
-        pause = min(LOOK_AGAIN_S, self._usage.pause_s(time.monotonic()))
+        pause = min(LOOK_AGAIN_S, self._heeds_s or LOOK_AGAIN_S, self._usage.pause_s(time.monotonic()))
         if self._kill_at is not None:
             pause = min(pause, self._kill_at - time.monotonic())
         elif self._end_at is not None:
@@ -428,7 +468,7 @@ class Runner:
         if reason:
             self._end(reason, self._grace_s)
         elif told:
-            self._error = "another program than its worker told the runner to end (SIGTERM); the command was ended"
+            self._error = TOLD_BY_OTHERS
             self._end("", self._grace_s)
 
     def _end(self, reason: str, grace_s: float) -> None:
@@ -451,13 +491,16 @@ class Runner:
 
     def _kill_all(self) -> None:
         """Kill until no child is left: a whole group at a time, as no fork escapes that, and faster than it forks."""
+        self._reap()
+        if self._alone:
+            return
+        priority = os.getpriority(os.PRIO_PROCESS, 0)
         try:
             os.setpriority(os.PRIO_PROCESS, 0, -20)
         except OSError:
             pass  # only root may; the passes below then need longer against a storm of forks
         give_up = time.monotonic() + UNKILLABLE_S
         killed: set[int] = set()
-        self._reap()
         while not self._alone:
             pids = descendants()
             for group in {group_of(pid) for pid in pids} - {0, os.getpgrp()}:
@@ -471,7 +514,8 @@ class Runner:
             killed.update(pids)
             if time.monotonic() > give_up:
                 self._error = f"processes {sorted(pids)[:10]} could not be killed; look at them on this host"
-                return
+                break
+        os.setpriority(os.PRIO_PROCESS, 0, priority)
 
     def _signals(self) -> bytes:
         try:
@@ -481,9 +525,7 @@ class Runner:
 
     def _close(self) -> None:
         """Let nothing of a part go on, and take the rest of what it has said."""
-        priority = os.getpriority(os.PRIO_PROCESS, 0)
         self._kill_all()
-        os.setpriority(os.PRIO_PROCESS, 0, priority)
         for pipe in self._pipes:
             self._drain(pipe)
             try:
@@ -509,15 +551,22 @@ class Runner:
             f'{{"exit_code": {code}, "seconds": {seconds:.3f}, '
             f'"stopped": {_json(self._stopped)}, "error": {_json(self._error)}{parts}, {self._usage.close()}}}\n'
         )
+        if use_room(self._room, "end.json", end):
+            return
         try:
             write_atomically("end.json", end, sync=True)
         except OSError:
-            if use_room(self._room, "end.json", end):
-                return
             if self._record is None:
                 raise
             self._record.make_room()
             write_atomically("end.json", end, sync=True)
+
+    def _tell(self) -> None:
+        if self._news is not None:
+            try:
+                os.close(os.open(self._news, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600))
+            except OSError:
+                pass  # the worker hears of it from the batch system
 
     def _refusal(self) -> str | None:
         try:
@@ -544,6 +593,19 @@ def limit(kind: int, most: int) -> None:
     resource.setrlimit(kind, (most, most))
 
 
+def execute(argv: list[bytes], env: dict[bytes, bytes]) -> None:
+    """Become a program, found by PATH; raises OSError. `os.execvpe` would import a module for each job."""
+    missing, refused = None, None
+    for folder in [b""] if b"/" in argv[0] else env.get(b"PATH", os.fsencode(os.defpath)).split(b":"):
+        try:
+            os.execve(os.path.join(folder, argv[0]), argv, env)  # noqa: S606 - no shell is the point
+        except (FileNotFoundError, NotADirectoryError) as error:
+            missing = error
+        except OSError as error:
+            refused = refused or error
+    raise refused or missing or FileNotFoundError
+
+
 def boot_s() -> float:
     """Return seconds since the machine's boot, suspended time included."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
@@ -558,7 +620,7 @@ def read_bytes(name: str, most: int) -> bytes:
     try:
         data = b""
         if os.fstat(file).st_mode & FILE_TYPE == REGULAR:
-            while len(data) < most and (chunk := os.read(file, most - len(data))):
+            while len(data) < most and (chunk := os.read(file, min(CHUNK_BYTES, most - len(data)))):
                 data += chunk
         return data
     finally:
@@ -695,14 +757,16 @@ def show_life() -> None:
 def take_the_attempt() -> str:
     """Become the one runner of this attempt, and return the record that says so; empty if there is or was another."""
     pid = os.getpid()
-    mine = f"runner.{pid}"
-    record = f"{pid} {started_at(pid)} {read_text('/proc/sys/kernel/random/boot_id')}\n"
-    write_atomically(mine, record)
+    mine = f".runner.{os.urandom(8).hex()}"
+    record = f"{pid} {started_at(pid)} {BOOT}\n"
+    file = create(mine)
     try:
+        write_all(file, record.encode())
         os.link(mine, "runner")
     except FileExistsError:
         return ""
     finally:
+        os.close(file)
         os.unlink(mine)
     return record
 
@@ -782,6 +846,8 @@ def main(folder: str) -> None:
         spec.setdefault(key.decode(), []).append(value)
     Runner(spec, _records(given), wakeup).run()
 
+
+BOOT = read_text("/proc/sys/kernel/random/boot_id")
 
 if __name__ == "__main__":
     main(sys.argv[1])

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import py_compile
-from types import SimpleNamespace
 
 import pytest
 
-from attempts import REF, carrying, end_of, is_lost, output_file, printed, shell, soon, start
+from attempts import REF, carrying, command_of, end_of, is_lost, output_file, printed, shell, soon, start
 from waiting import until
 from warrener.ids import AttemptRef
 from warrener.target import Lost
-from warrener.targets import attempt_folder
 from warrener.targets.local import LocalTarget
 
 
@@ -24,7 +21,7 @@ async def test_a_flood_neither_hangs_nor_fills_anything(target, job):
     assert kept < 120_000
 
 
-FILES = ("spec", "note", "lease", "stop", "runner", "runner.log", "command", "end.json", "end.json.new", "printed.0",
+FILES = ("spec", "note", "lease", "stop", "runner", "runner.log", "end.json", "end.json.new", "printed.0",
          "printed.1", "stdout", "stderr", "stdout.ring")  # fmt: skip
 
 
@@ -68,8 +65,8 @@ class TestWhatAJobDoesToItsFiles:
         script = f"cd {folder}; rm printed.0; ln -s {tmp_path}/secret printed.0; ln -s {tmp_path}/secret stdout"
         started = await start(target, job(*shell(script)))
         await end_of(target, started)
-        assert "canary" not in str(printed(target, started))
-        assert "canary" not in str(printed(LocalTarget(tmp_path / "attempts"), started))
+        assert "canary" not in str(await printed(target, started))
+        assert "canary" not in str(await printed(LocalTarget(tmp_path / "attempts"), started))
 
     async def test_can_be_to_remove_them(self, target, job, tmp_path):
         started = await start(target, job(*shell(f"until rm -rf {tmp_path}/attempts {tmp_path}/out; do :; done")))
@@ -78,14 +75,14 @@ class TestWhatAJobDoesToItsFiles:
 
 
 class TestDamagedFiles:
-    @pytest.mark.parametrize("name", ["lease", "note", "runner"])
+    @pytest.mark.parametrize("name", ["lease", "spec", "runner"])
     @pytest.mark.parametrize("content", [b"", b"garbage", b"\xff\xfe\0", None])
     async def test_of_one_attempt_hide_no_other(self, target, job, tmp_path, name, content):
         other = AttemptRef(REF.run, 5, 1)
         damaged, _ = await asyncio.gather(
             start(target, job("sleep", "60")), start(target, job("sleep", "60"), ref=other)
         )
-        await until((target.folder_of(damaged.ref) / "command").exists)  # by then its runner has read everything
+        await until(lambda: command_of(target.folder_of(damaged.ref)))  # by then its runner has read everything
         (target.folder_of(damaged.ref) / name).unlink()
         if content is not None:
             (target.folder_of(damaged.ref) / name).write_bytes(content)
@@ -110,16 +107,6 @@ async def test_how_a_job_ended_is_told_though_the_disk_is_full(small_disk, tmp_p
     assert (ended.exit_code, ended.error) == (5, None)
 
 
-def test_a_compiled_runner_of_another_version_is_not_started(tmp_path, monkeypatch):
-    source = tmp_path / "runner.py"
-    source.write_text("a = 1\n")
-    compiled = py_compile.compile(str(source))
-    monkeypatch.setattr(attempt_folder, "runner_program", SimpleNamespace(__file__=str(source), __cached__=compiled))
-    assert attempt_folder.program() == compiled
-    source.write_text("a = 2000\n")
-    assert attempt_folder.program() == str(source)
-
-
 NONSENSE = (
     '{"exit_code": 1e999, "seconds": 1, "stopped": null, "error": null}',
     '{"exit_code": 0, "seconds": 1e999, "stopped": null, "error": null}',
@@ -134,6 +121,6 @@ async def test_an_end_that_no_runner_wrote_is_none(tmp_path, end):
     folder.mkdir(parents=True)
     (folder / "end.json").write_text(end)
     (folder / "runner").write_text("99999999999999999999 1 x")
-    (folder / "note").write_text(end)
+    (folder / "spec").write_text(end)
     [left] = await target.found()
     assert await is_lost(target, left) or isinstance(await end_of(target, left), Lost)

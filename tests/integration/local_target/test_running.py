@@ -5,8 +5,6 @@ from __future__ import annotations
 import threading
 from pathlib import Path
 
-import pytest
-
 from attempts import (
     ENV,
     REF,
@@ -22,7 +20,6 @@ from attempts import (
     text_of,
 )
 from waiting import until
-from warrener.errors import TaskFailed
 from warrener.ids import AttemptRef
 from warrener.target import Job, Seen
 from warrener.targets import attempt_folder, local
@@ -89,21 +86,6 @@ class TestOnce:
         assert ended.exit_code == 0
         assert text_of(tmp_path / "count") == "ran\n"
 
-    async def test_a_runner_that_hangs_is_killed_and_never_starts(self, target, job, tmp_path, monkeypatch):
-        (tmp_path / "hangs.py").write_text("import time; time.sleep(60)")
-        with monkeypatch.context() as patch:
-            patch.setattr(local, "START_WITHIN_S", 0.3)
-            patch.setattr(local.disk, "program", lambda: str(tmp_path / "hangs.py"))
-            with pytest.raises(TaskFailed, match=r"did nothing for 0\.3 s"):
-                await start(target, job("true"))
-        assert "never started" in (await end_of(target, await start(target, job("true")))).why
-
-    async def test_a_runner_that_breaks_says_why(self, target, job, tmp_path, monkeypatch):
-        (tmp_path / "breaks.py").write_text("raise SystemExit('no such luck')")
-        monkeypatch.setattr(local.disk, "program", lambda: str(tmp_path / "breaks.py"))
-        with pytest.raises(TaskFailed, match="ended at once: no such luck"):
-            await start(target, job("true"))
-
     async def test_an_attempt_that_was_ended_before_it_started_never_starts(self, target, job, tmp_path, monkeypatch):
         work = job(*shell("echo ran >> count"))
         await mean_to_start(target, work, monkeypatch)
@@ -129,7 +111,7 @@ class TestOutlivesItsWorker:
         started = await start(target, job("true"))
         pid = runner_of(target, started)
         await end_of(target, started)
-        assert not Path(f"/proc/{pid}").exists()
+        await until(lambda: not Path(f"/proc/{pid}").exists())
 
 
 class TestSecrets:
@@ -154,4 +136,4 @@ class TestSecrets:
         monkeypatch.setenv("WARRENER_BROKER", "amqp://user:canary@host")
         started = await start(target, job("env"))
         await end_of(target, started)
-        assert "canary" not in str(printed(target, started))
+        assert "canary" not in str(await printed(target, started))

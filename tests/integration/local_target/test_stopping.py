@@ -6,7 +6,7 @@ import os
 import signal
 from pathlib import Path
 
-from attempts import alive, carrying, end_of, is_lost, output_file, python, runner_of, shell, start, text_of
+from attempts import alive, carrying, command_of, end_of, is_lost, output_file, python, runner_of, shell, start, text_of
 from waiting import until
 from warrener.target import Lost
 from warrener.targets.local import LocalTarget
@@ -44,7 +44,7 @@ class TestStops:
 
     async def test_a_frozen_command(self, target, job):
         started = await start(target, job(*shell("kill -STOP $$; sleep 60"), grace_s=0.5))
-        command = int((await until(lambda: text_of(target.folder_of(started.ref) / "command"))).split()[0])
+        command = await until(lambda: command_of(target.folder_of(started.ref)))
         await until(lambda: Path(f"/proc/{command}/stat").read_text().rpartition(")")[2].split()[0] == "T")
         await target.end(started, "cancelled")
         assert (await end_of(target, started)).stopped == "cancelled"
@@ -145,14 +145,14 @@ class TestNothingIsLeft:
 
     async def test_of_the_command_when_the_runner_is_killed_and_nobody_waits(self, target, job, tmp_path):
         started = await start(target, job("sleep", "300"))
-        command = int((await until(lambda: text_of(target.folder_of(started.ref) / "command"))).split()[0])
+        command = await until(lambda: command_of(target.folder_of(started.ref)))
         os.kill(runner_of(target, started), signal.SIGKILL)
         await until(lambda: not alive(command))
         assert "the runner died" in (await end_of(target, started)).why
 
     async def test_when_the_runner_is_told_to_end_by_somebody_else(self, target, job):
         started = await start(target, job("sleep", "300"))
-        await until((target.folder_of(started.ref) / "command").exists)
+        await until(lambda: command_of(target.folder_of(started.ref)))
         os.kill(runner_of(target, started), signal.SIGTERM)
         ended = await end_of(target, started)
         assert "another program than its worker" in ended.error

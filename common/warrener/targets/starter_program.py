@@ -1,0 +1,88 @@
+"""The program of the starter: a small process beside each worker, from which the runners of its jobs are forked.
+
+    python -I -S starter_program.py <folder of the attempts>
+
+A fork takes a tenth of the time that a new interpreter needs. The starter has one thread and holds nothing of a job. It
+may die at any moment: its runners live on, and the worker starts another.
+
+Its standard input is a socket. Each message there is the folder of an attempt, with the two descriptors that its runner
+gets as standard input and output. The starter ends when its worker is gone.
+"""
+
+from __future__ import annotations
+
+import _socket
+import ctypes
+import os
+import sys
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    import signal
+
+    from warrener.targets import runner
+else:
+    import _signal as signal
+
+    sys.path.append(os.path.dirname(__file__))  # noqa: PTH120 - as in the runner
+    import runner
+
+FOLDER_BYTES = 8192  # more than a path can have
+LOG = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK
+PR_SET_NAME = 15
+
+
+def serve(asked: _socket.socket) -> None:
+    """Fork a runner for each message, until the worker is gone."""
+    while True:
+        folder, sent, _, _ = asked.recvmsg(FOLDER_BYTES, _socket.CMSG_SPACE(8), _socket.MSG_CMSG_CLOEXEC)
+        if not folder:
+            return
+        given, told = memoryview(sent[0][2]).cast("i")
+        try:
+            if os.fork() == 0:
+                become_runner(folder, given, told)
+        except OSError as error:
+            os.write(told, f"no process can be made: {error.strerror}".encode())
+        os.close(given)
+        os.close(told)
+
+
+def become_runner(folder: bytes, given: int, told: int) -> None:
+    """Run an attempt, with nothing that belongs to the starter. This does not return."""
+    try:
+        os.setsid()
+        for source, number in ((given, 0), (told, 1), (os.open(os.devnull, os.O_WRONLY), 2)):
+            os.dup2(source, number)
+        show(b"runner " + folder)
+        runner.main(os.fsdecode(folder))
+    except BaseException:  # noqa: BLE001 - this process must not go on as a starter
+        log = os.open(folder + b"/runner.log", LOG, 0o600)
+        os.dup2(log, 2)
+        sys.excepthook(*sys.exc_info())
+    finally:
+        os._exit(0)
+
+
+def show(words: bytes) -> None:
+    """Let `ps` show these words, in place of those that the starter was called with."""
+    runner.LIBC.prctl(PR_SET_NAME, words.partition(b" ")[0], 0, 0, 0)
+    start, end = map(int, runner.read_text("/proc/self/stat").rpartition(")")[2].split()[45:47])
+    ctypes.memset(start, 0, end - start)
+    ctypes.memmove(start, words, min(len(words), end - start - 1))
+
+
+def reap(*_: object) -> None:
+    """Let no runner that has ended stay as a zombie."""
+    try:
+        while os.waitpid(-1, os.WNOHANG)[0]:
+            pass
+    except ChildProcessError:
+        pass
+
+
+if __name__ == "__main__":
+    os.chdir("/")
+    show(b"starter " + os.fsencode(sys.argv[1]))
+    signal.signal(signal.SIGCHLD, reap)
+    serve(_socket.socket(fileno=0))
