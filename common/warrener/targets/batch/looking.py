@@ -1,0 +1,266 @@
+"""The states of attempts, kept from one look to the next.
+
+Most of 10,000 attempts are as they were. Files are read of those only that have news, and of those whose files and
+whose batch system do not agree.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from warrener.ids import AttemptRef
+from warrener.target import CannotTell, Ended, Lost, Seen, State
+from warrener.targets.batch.ends import ended_by_others, lost_by, without_report
+from warrener.targets.batch.folders import BatchFolders
+from warrener.targets.batch.news import News
+from warrener.targets.batch.queue import Queue, pending
+from warrener.targets.batch.signs import Signs, hand_over, read_signs, taken_by_nobody
+from warrener.targets.batch.starting import Starter
+from warrener.targets.batch.submitting import Patience, Present
+from warrener.targets.batch.system import BatchSystem, Member, Row
+
+_NOT_SUBMITTED: Final = Seen("waiting", "it is not submitted yet")
+
+
+@dataclass(slots=True, eq=False)
+class Known:
+    """An attempt, as the last look has it."""
+
+    ref: AttemptRef
+    folder: Path
+    secrets: Mapping[str, str] | None = None
+    is_starting: bool = False
+    told_s: float | None = None
+    """When it was told to end."""
+    signs: Signs | None = None
+    state: State = _NOT_SUBMITTED
+    news: int = 1
+    """How often something was heard of it, and how often before its files were read."""
+    read: int = 0
+    answer: int = -1
+    """The number of the batch system's answer by which it was judged."""
+    gone_s: float | None = None
+    """Since when the batch system has nothing at work of it, while it has told no end."""
+    shown: int = 0
+    """The last sign of life of its runner, if the batch system does not have its job at work."""
+    told: str = ""
+    """The phase that the worker has heard of last."""
+    never_s: float | None = None
+    """Since when the batch system says that it will never start."""
+
+    @property
+    def is_over(self) -> bool:
+        return isinstance(self.state, Ended | Lost)
+
+
+class Looker:
+    """Tells the states of attempts, from their files and from what the batch system says."""
+
+    def __init__(
+        self, attempts: Path, folders: BatchFolders, system: BatchSystem, queue: Queue, starter: Starter, *,
+        patience: Patience,
+    ) -> None:  # fmt: skip
+        self._attempts, self._folders, self._news = attempts, folders, News(attempts)
+        self._system, self._queue, self._starter, self._patience = system, queue, starter, patience
+        self._named: dict[str, Known] = {}
+        """All of them, by the names of their folders."""
+        self._known: dict[AttemptRef, Known] = {}
+        self.present = Present(0, 0)
+        self._unread: set[Known] = set()
+        self._looked_at: tuple[Sequence[Known], int] = ((), -1)
+        self._told_of: Sequence[Known] = ()
+        self._is_any_left = self._is_judged = False
+
+    def known(self, ref: AttemptRef) -> Known:
+        """Return what is kept of an attempt."""
+        known = self._known.get(ref)
+        if known is None:
+            known = self._known[ref] = self._named[ref.file_name] = Known(ref, self._attempts / ref.file_name)
+        return known
+
+    def all(self) -> Sequence[Known]:
+        return list(self._known.values())
+
+    def forget(self, ref: AttemptRef) -> None:
+        """Forget an attempt; this waits for a disk."""
+        known = self._known.pop(ref, None)
+        if known is not None:
+            self._unread.discard(known)
+        self._named.pop(ref.file_name, None)
+        self._news.forget(ref.file_name)
+
+    def clear_news(self) -> None:
+        self._news.clear()
+
+    async def look(self, some: Sequence[Known]) -> CannotTell | None:
+        """Bring the states of some attempts up to date; return why that is not possible, if so."""
+        await self._starter.recall()
+        try:
+            fresh = await asyncio.to_thread(self._news.listen)
+        except OSError as error:
+            return CannotTell(f"the folder of the attempts cannot be read: {error}")
+        for name in fresh:
+            if name in self._named:
+                self.hear(self._named[name])
+        answers = self._queue.answers
+        if self._unread or (some, answers) != self._looked_at:  # compared by identity first, so this takes no time
+            await self._judge_changed([one for one in some if self._has_changed(one, answers)], answers)
+            self._looked_at = some, answers
+            self._is_any_left = not all(one.is_over for one in some)
+        if self._is_any_left:
+            self._queue.ask_if_due()
+        return None
+
+    def hear(self, one: Known) -> None:
+        """Take it that something has happened to an attempt."""
+        one.news += 1
+        self._unread.add(one)
+
+    def tell(self, some: Sequence[Known]) -> bool:
+        """Take the present phases for told; return whether one of them is new, or an end."""
+        if self._told_of is some and not self._is_judged:
+            return False
+        self._told_of, self._is_judged, is_new = some, False, False
+        for one in some:
+            phase = one.state.phase if isinstance(one.state, Seen) else type(one.state).__name__
+            is_new = is_new or one.is_over or phase != one.told
+            one.told = phase
+        return is_new
+
+    def _has_changed(self, one: Known, answers: int) -> bool:
+        return (one.news != one.read or one.answer != answers) and not one.is_over
+
+    async def _judge_changed(self, changed: Sequence[Known], answers: int) -> None:
+        await self._read([one for one in changed if one.news != one.read or not self._is_as_it_was(one)])
+        for one in changed:
+            one.state = await self._judge(one)
+            one.answer = answers
+            if isinstance(one.state, CannotTell):
+                self.hear(one)  # read it again
+            elif one.is_over:
+                self._unread.discard(one)
+        if changed:
+            self._is_judged, self.present = True, self._count()
+
+    def _count(self) -> Present:
+        there = [one.state for one in self._known.values() if not one.is_starting and isinstance(one.state, Seen)]
+        return Present(len(there), sum(state.phase == "waiting" for state in there))
+
+    async def _read(self, some: Sequence[Known]) -> None:
+        """Read the files of some attempts, and bring their members the secrets that they ask for."""
+        if not some:
+            return
+        heard = [one.news for one in some]
+        for one, news, signs in zip(some, heard, await asyncio.to_thread(_read_all, some), strict=True):
+            one.signs, one.read = signs, news
+            if one.news == news:
+                self._unread.discard(one)
+            if signs.asks:
+                self.hear(one)  # until it has them, or has left
+                if one.secrets is not None:
+                    with contextlib.suppress(OSError):  # the disk is full, say; it goes on asking
+                        await asyncio.to_thread(hand_over, one.folder, one.secrets)
+
+    def _is_as_it_was(self, one: Known) -> bool:
+        """Tell whether the batch system says of an attempt what its files have said."""
+        if one.signs is None or one.signs.end is not None:
+            return False
+        rows = self._rows_of(one.signs, self._starter.members_of(one.ref))
+        if one.signs.has_begun:
+            return any(row.phase == "running" for row in rows)
+        return bool(rows) and len(pending(rows)) == len(rows)
+
+    async def _judge(self, one: Known) -> State:
+        signs = one.signs
+        assert signs is not None
+        if signs.end is None:
+            return await self._without_end(one, signs)
+        return signs.end if signs.is_over else self._ended_by_others(one, signs, signs.end)
+
+    def _ended_by_others(self, one: Known, signs: Signs, end: Ended) -> State:
+        """Let the batch system say who has ended an attempt, if it does so soon."""
+        now_s = asyncio.get_running_loop().time()
+        since_s = one.gone_s = now_s if one.gone_s is None else one.gone_s
+        rows = self._rows_of(signs, ())
+        is_known = self._queue.looked_s > since_s and all(row.phase != "running" for row in rows)
+        if not is_known and now_s - since_s < self._patience.settle:
+            self._queue.ask_soon()
+            self.hear(one)
+            return Seen("running")
+        return self._over(one, ended_by_others(end, rows), rows)
+
+    async def _without_end(self, one: Known, signs: Signs) -> State:
+        members = self._starter.members_of(one.ref) if signs.owner is None else {signs.owner.member}
+        if not members and not signs.has_begun and not signs.told:
+            return _NOT_SUBMITTED
+        rows = self._rows_of(signs, members)
+        # A job that has begun and waits was put back into the queue; nothing runs twice, so it is gone.
+        could_begin = [row for row in pending(rows) if not row.ended_by]
+        if there := [row for row in rows if row.phase == "running"] or (could_begin if not signs.has_begun else []):
+            one.gone_s = None
+            # Files are newer than the answers of the batch system.
+            return Seen("running") if signs.has_begun else await self._waits(one, there[0])
+        return await self._gone(one, signs, rows, members)
+
+    async def _waits(self, one: Known, row: Row) -> State:
+        """Return what an attempt waits for. One that will never start is given up after some time."""
+        why = self._system.says(row)
+        if row.phase != "never" or self._queue.silence:
+            one.never_s = None if row.phase != "never" else one.never_s
+            return Seen("waiting", self._queue.silence or why)
+        one.never_s = self._queue.looked_s if one.never_s is None else one.never_s
+        if self._queue.looked_s - one.never_s < self._patience.never:
+            return Seen("waiting", why)
+        return await self._never_begins(one, Ended(0, 0.0, "refused", why))
+
+    def _rows_of(self, signs: Signs, members: Collection[Member]) -> Sequence[Row]:
+        """Return the job that has an attempt, or all those that could still take it."""
+        if signs.owner is not None:
+            return [row for row in self._queue.rows(signs.owner.member) if row.id == signs.owner.id]
+        return [row for member in members for row in self._queue.rows(member)]
+
+    async def _gone(self, one: Known, signs: Signs, rows: Sequence[Row], members: Collection[Member]) -> State:
+        """Judge an attempt that the batch system does not have at work, and that has told no end."""
+        present = Seen("running") if signs.has_begun else Seen("waiting", self._queue.silence or "it was submitted")
+        looked_s = self._queue.looked_s
+        if one.is_starting or looked_s == float("-inf"):
+            return present
+        if one.told_s is not None and not signs.has_begun and looked_s > one.told_s:
+            return await self._never_begins(one, Lost("it was ended before it began"))
+        if one.shown != signs.shown:  # the batch system has forgotten it, and it runs on
+            one.shown, one.gone_s = signs.shown, None
+        one.gone_s = looked_s if one.gone_s is None else one.gone_s
+        if looked_s - one.gone_s < self._patience.settle:
+            self._queue.ask_soon()
+            return present
+        if signs.told and not signs.has_begun:
+            return await self._never_begins(one, Lost("it was ended before it began"))
+        names = sorted({member.batch for member in members})
+        if not rows and names:
+            rows = [row for row in await self._queue.past(names) if row.member in members]
+        said = await asyncio.to_thread(self._folders.said, names[0]) if names else ""
+        end = self._over(one, without_report(rows, has_begun=signs.has_begun, said=said), rows)
+        return end if signs.has_begun else await self._never_begins(one, end)
+
+    def _over(self, one: Known, end: Ended | Lost, rows: Sequence[Row]) -> Ended | Lost:
+        """Keep the next attempt off the node that has lost this one."""
+        owner = one.signs.owner if one.signs is not None else None
+        if isinstance(end, Lost) and (node := lost_by(rows, owner.node if owner is not None else "")):
+            self._starter.avoid(node, one.ref.task)
+        return end
+
+    async def _never_begins(self, one: Known, end: Ended | Lost) -> State:
+        """Return the end of an attempt that has not begun, once no job can take it any more."""
+        try:
+            return end if await asyncio.to_thread(taken_by_nobody, one.folder) else Seen("running")
+        except OSError as error:
+            return CannotTell(f"its end cannot be written down: {error}")
+
+
+def _read_all(some: Sequence[Known]) -> Sequence[Signs]:
+    return [read_signs(one.folder) for one in some]

@@ -1,0 +1,151 @@
+"""From an attempt to a member of a batch, also of one that an earlier life has submitted."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from warrener.errors import Cause, TaskFailed
+from warrener.ids import AttemptRef, TaskRef
+from warrener.target import AS_THEY_COME, Job, Postponed, Started
+from warrener.targets import attempt_folder as disk
+from warrener.targets.batch.bad_nodes import BadNodes
+from warrener.targets.batch.folders import Attempt, BatchFolders, Kept
+from warrener.targets.batch.news import news_of_end
+from warrener.targets.batch.signs import taken_by_nobody
+from warrener.targets.batch.submitting import Submitter
+from warrener.targets.batch.system import BatchSystem, Member, Never, Wait
+from warrener.targets.keepers import KeeperFolder
+
+
+class Starter:
+    """Starts attempts, and knows in which batches they are. `attempts` is the folder of their folders."""
+
+    def __init__(
+        self, attempts: Path, system: BatchSystem, submitter: Submitter, folders: BatchFolders, *, heeds_s: float,
+        keeper: KeeperFolder | None = None,
+    ) -> None:  # fmt: skip
+        self._attempts, self._folders, self._heeds_s, self._keeper = attempts, folders, heeds_s, keeper
+        self._system, self._submitter = system, submitter
+        self._bad_nodes = BadNodes()
+        self._is_recalled = False
+        self._members: dict[str, tuple[Member, ...]] = {}
+        """The places of attempts in batches, by the names of their folders."""
+        self._attempts_of: defaultdict[str, set[str]] = defaultdict(set)
+        """The attempts of each batch that are not forgotten."""
+        self._doubtful: dict[str, Kept] = {}
+        self._confirming: dict[str, asyncio.Task[Kept | Wait | Never]] = {}
+
+    async def start(self, ref: AttemptRef, job: Job, note: str) -> Started | Postponed:
+        """Start an attempt as its target does; raises Fenced if another worker keeps the jobs by now."""
+        await self.recall()
+        members, folder = self.members_of(ref), self._attempts / ref.file_name
+        try:
+            if not members:
+                answer = self._submitter.closed() or await self._submit(ref, job, note)
+            elif doubtful := [one.batch for one in members if one.batch in self._doubtful]:
+                answer = await self._confirmed(doubtful[0])
+            else:
+                return Started(ref, note)
+            if self._keeper is not None and not isinstance(answer, Kept):
+                await asyncio.to_thread(self._keeper.check)
+            has_begun = not isinstance(answer, Kept) and not await asyncio.to_thread(taken_by_nobody, folder)
+        except OSError as error:
+            raise TaskFailed(
+                Cause.ERROR, f"attempt {ref} cannot be written down for its node: {error}", blames_host=True
+            ) from error
+        if isinstance(answer, Kept):
+            self._remember(answer, [folder.name])
+        if isinstance(answer, Kept) or has_begun:  # it was in a batch of an earlier life
+            return Started(ref, note)
+        await asyncio.to_thread(disk.remove, folder)
+        if isinstance(answer, Never):
+            raise TaskFailed(Cause.REFUSED, answer.why)
+        return Postponed(answer.why, self._submitter.opens_in_s())
+
+    async def _submit(self, ref: AttemptRef, job: Job, note: str) -> Kept | Wait | Never:
+        """Submit an attempt; not to the nodes that have lost earlier ones of its task, unless only those can run it."""
+        folder, avoided = self._attempts / ref.file_name, self._bad_nodes.of(ref.task)
+        await asyncio.to_thread(self.record_intent, folder, job, note)
+        asks = tuple(self._system.asks_for(job))
+        answer = await self._submitter.submit(Attempt(folder, (*asks, *self._system.avoid(avoided)), bool(job.secrets)))
+        if isinstance(answer, Never) and avoided:
+            self._bad_nodes.forget(ref.task)
+            answer = await self._submitter.submit(Attempt(folder, asks, bool(job.secrets)))
+        return answer
+
+    def avoid(self, node: str, task: TaskRef) -> None:
+        """Keep the next attempts of a task off a node."""
+        self._bad_nodes.add(task, node)
+
+    def record_intent(self, folder: Path, job: Job, note: str) -> None:
+        """Write the attempt down. The batch system holds the job to its resources."""
+        plain = replace(job, lease_until_s=float("inf"), resources=AS_THEY_COME)
+        news = news_of_end(folder)
+        disk.record_intent(folder, plain, note, heeds_s=self._heeds_s, news=news, keeper=self._keeper, sync=False)
+
+    async def recall(self) -> None:
+        """Read which batches earlier lives have left, once."""
+        if not self._is_recalled:
+            left = await asyncio.to_thread(self._left)
+            if not self._is_recalled:
+                self._is_recalled = True
+                for kept, attempts in left:
+                    self._remember(kept, attempts)
+                    if kept.id is None:
+                        self._doubtful[kept.batch.name] = kept
+
+    def members_of(self, ref: AttemptRef) -> Collection[Member]:
+        """Return the places of an attempt in batches, those of earlier lives included."""
+        return self._members.get(ref.file_name, ())
+
+    async def forget(self, ref: AttemptRef) -> Sequence[str]:
+        """Forget an attempt, whose files are gone; return the batches of which nothing is left."""
+        over = []
+        await self.recall()
+        for batch in {member.batch for member in self._members.pop(ref.file_name, ())}:
+            self._attempts_of[batch].discard(ref.file_name)
+            if not self._attempts_of[batch]:
+                del self._attempts_of[batch]
+                over.append(batch)
+        return over
+
+    def _confirmed(self, name: str) -> asyncio.Task[Kept | Wait | Never]:
+        """Return the search for a batch that an earlier life left in doubt: one for all of its attempts."""
+        if name not in self._confirming:
+            self._confirming[name] = asyncio.create_task(self._confirm(self._doubtful[name]))
+        return self._confirming[name]
+
+    async def _confirm(self, kept: Kept) -> Kept | Wait | Never:
+        name = kept.batch.name
+        try:
+            answer = await self._submitter.confirm(kept)
+        finally:
+            del self._confirming[name]
+        del self._doubtful[name]
+        if not isinstance(answer, Kept):  # its attempts are in no batch now
+            for index, attempt in enumerate(kept.members):
+                if attempt in self._members:
+                    here = Member(name, index)
+                    self._members[attempt] = tuple(one for one in self._members[attempt] if one != here)
+        return answer
+
+    def _left(self) -> Sequence[tuple[Kept, Collection[str]]]:
+        """Return the batches of earlier lives, with those of their attempts that were not forgotten."""
+        left = []
+        for kept in self._folders.all():
+            attempts = {name for name in kept.members if (self._attempts / name).exists()}
+            if attempts:
+                left.append((kept, attempts))
+            else:
+                self._folders.remove(kept.batch.name)
+        return left
+
+    def _remember(self, kept: Kept, attempts: Collection[str]) -> None:
+        self._attempts_of[kept.batch.name].update(attempts)
+        for attempt in attempts:
+            here = Member(kept.batch.name, kept.members.index(attempt))
+            self._members[attempt] = (*self._members.get(attempt, ()), here)

@@ -1,0 +1,238 @@
+"""A batch system that fails its users: frozen, full, restarted, or changed by others. On a real Slurm."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from attempts import ENV, REF, end_of, is_running, printed, shell, start
+from batch_systems import QUICK, batch_target, shared_slurm
+from jobs import Worker
+from sampling import some
+from ssh_servers import close_hosts, remote_target, shared_sshd
+from trials.servers.slurm import SlurmServer
+from waiting import until
+from warrener.errors import Cause, TaskFailed
+from warrener.ids import AttemptRef
+from warrener.target import CannotTell, Job, Lost, Postponed, Seen, Started, Target
+from warrener.targets.batch.reach import Here
+from warrener.targets.batch.system import Answer, Question
+from warrener.targets.batch.systems.slurm import Slurm
+
+
+@pytest.fixture
+def slurm() -> Iterator[SlurmServer]:
+    server = shared_slurm()
+    yield server
+    server.run("scancel", "--user=root")
+
+
+@pytest.fixture
+def target(slurm: SlurmServer, tmp_path: Path) -> Target:
+    return batch_target(tmp_path / "site", slurm.env)
+
+
+@pytest.fixture
+def job(tmp_path: Path) -> Callable[..., Job]:
+    def make(script: str, **fields: Any) -> Job:
+        return Job(argv=shell(script), folder=tmp_path / "run", env=ENV, **fields)
+
+    return make
+
+
+COUNTS = "echo ran >> count; sleep 0.5; wc -l < count"
+
+
+async def wait_for(target: Target, started: Started, text: str) -> None:
+    async def reason() -> str:
+        state = (await target.look([started], 0))[started.ref]
+        return state.reason if isinstance(state, Seen) else repr(state)
+
+    await until(reason, lambda said: text in said)
+
+
+@pytest.mark.parametrize("frozen_s", some((0.0, 1.0, 2.0, 3.0, 4.0, 6.0, 9.0), 2))
+async def test_a_controller_that_stands_still_makes_nothing_run_twice(slurm, target, job, frozen_s: float) -> None:
+    slurm.controller.freeze()
+    starting = asyncio.create_task(start(target, job(COUNTS)))
+    await asyncio.sleep(frozen_s)
+    slurm.controller.thaw()
+    started = await starting
+    assert (await end_of(target, started)).exit_code == 0
+    assert (await printed(target, started))["stdout"] == "1\n"
+
+
+class Broken(Here):
+    """A way on which the answer to the first submission is lost, before or after it had its effect."""
+
+    def __init__(self, env: Any, *, arrives: bool) -> None:
+        super().__init__(env)
+        self.submitted, self._arrives = 0, arrives
+        self.has_lost = asyncio.Event()
+
+    async def ask(self, question: Question[Any]) -> Any:
+        if question.argv[0] == "sbatch":
+            self.submitted += 1
+            if self.submitted == 1:
+                if self._arrives:
+                    await super().ask(question)
+                self.has_lost.set()
+                return question.read(Answer(None))
+        return await super().ask(question)
+
+
+@pytest.mark.parametrize("arrives", [False, True])
+async def test_a_submission_whose_answer_is_lost_is_looked_for(slurm, tmp_path, job, *, arrives: bool) -> None:
+    reach = Broken(slurm.env, arrives=arrives)
+    target = batch_target(tmp_path / "site", slurm.env, reach=reach)
+    started = await start(target, job(COUNTS))
+    assert (await end_of(target, started)).exit_code == 0
+    assert (await printed(target, started))["stdout"] == "1\n"
+    assert reach.submitted == (1 if arrives else 2)
+
+
+@pytest.mark.parametrize("arrives", [False, True])
+async def test_another_life_settles_a_submission_that_was_left_in_doubt(slurm, tmp_path, job, *, arrives: bool) -> None:
+    reach = Broken(slurm.env, arrives=arrives)
+    first = batch_target(tmp_path / "site", slurm.env, reach=reach)
+    starting = asyncio.create_task(start(first, job(COUNTS)))
+    await reach.has_lost.wait()
+    starting.cancel()
+    later = batch_target(tmp_path / "site", slurm.env)
+    (found,) = await later.found()
+    assert isinstance((await later.look([found], 0))[REF], Seen)
+    started = await start(later, job(COUNTS))
+    assert (await end_of(later, started)).exit_code == 0
+    assert (await printed(later, started))["stdout"] == "1\n"
+
+
+async def test_a_batch_that_is_submitted_again_by_hand_runs_once(slurm, target, job, tmp_path) -> None:
+    started = await start(target, job(COUNTS))
+    (batch,) = (tmp_path / "site" / "batches").glob("wr*")
+    (kept,) = target._folders.all()
+    await Here(slurm.env).ask(Slurm().submit(kept.batch))
+    assert (await end_of(target, started)).exit_code == 0
+    await until(lambda: "is another job's" in (batch / "log").read_text())
+    assert (await printed(target, started))["stdout"] == "1\n"
+
+
+async def test_attempts_that_come_together_are_submitted_together(slurm, job, tmp_path) -> None:
+    target = batch_target(tmp_path / "site", slurm.env, QUICK._replace(gather=1.0))
+    refs = [AttemptRef(REF.run, n, 1) for n in range(20)]
+    all_started = await asyncio.gather(*(start(target, job(f"exit {ref.n}"), ref=ref) for ref in refs))
+    ends = [await end_of(target, started) for started in all_started]
+    assert [ended.exit_code for ended in ends] == list(range(20))
+    assert len(list((tmp_path / "site" / "batches").glob("wr*"))) == 1
+    for started in all_started:
+        await target.forget(started)
+    assert not list((tmp_path / "site" / "batches").glob("wr*"))
+
+
+async def test_while_slurm_takes_no_jobs_an_attempt_waits_and_has_not_failed(slurm, target, job) -> None:
+    slurm.run("scontrol", "update", "PartitionName=main", "State=DRAIN")
+    try:
+        answer = await target.start(REF, job("true"), note="note")
+        assert isinstance(answer, Postponed)
+        assert "Slurm takes no job now" in answer.why
+        assert await target.found() == []
+    finally:
+        slurm.run("scontrol", "update", "PartitionName=main", "State=UP")
+    assert (await end_of(target, await start(target, job("true")))).exit_code == 0
+
+
+async def test_what_slurm_will_never_take_fails_with_its_words(slurm, tmp_path, job) -> None:
+    target = batch_target(tmp_path / "site", slurm.env, options=["--partition=nowhere"])
+    with pytest.raises(TaskFailed, match=r"Slurm refuses it: .*partition") as failed:
+        await start(target, job("true"))
+    assert failed.value.cause is Cause.REFUSED
+    assert await target.found() == []
+
+
+async def test_one_that_waits_says_for_what_and_can_be_cancelled(slurm, tmp_path, job) -> None:
+    target = batch_target(tmp_path / "site", slurm.env, options=["--hold"])
+    started = await start(target, job("true"))
+    await wait_for(target, started, "is held there (JobHeldUser)")
+    await target.end(started, "cancelled")
+    assert await end_of(target, started) == Lost("it was ended before it began")
+
+
+async def test_one_that_another_person_cancels_says_so(slurm, tmp_path, job) -> None:
+    target = batch_target(tmp_path / "site", slurm.env, options=["--hold"])
+    started = await start(target, job("true"))
+    await wait_for(target, started, "is held there")
+    slurm.run("scancel", "--user=root")
+    # Without accounting, Slurm forgets at once a member that is cancelled before it begins; not always the last one.
+    assert re.search("was cancelled there|knows nothing of its end", str(await end_of(target, started)))
+
+
+async def test_one_whose_node_fails_is_lost(slurm, target, job) -> None:
+    started = await start(target, job("sleep 60"))
+    await until(lambda: target.look([started], 0), lambda seen: is_running(seen[REF]))
+    slurm.run("scontrol", "update", "NodeName=n1", "State=DOWN", "Reason=test")
+    assert isinstance(await end_of(target, started), Lost)  # the node comes back by itself
+
+
+async def test_a_controller_that_does_not_answer_ends_nothing(slurm, target, job) -> None:
+    started = await start(target, job("while [ ! -e go ]; do sleep 0.1; done"))
+    await until(lambda: target.look([started], 0), lambda seen: is_running(seen[REF]))
+    slurm.controller.freeze()
+    try:
+        seen = await target.look([started], 5)
+        assert is_running(seen[REF])
+    finally:
+        slurm.controller.thaw()
+    await asyncio.to_thread((Path(started_folder(job)) / "go").touch)
+    assert (await end_of(target, started)).exit_code == 0
+
+
+def started_folder(job: Callable[..., Job]) -> str:
+    return str(job("true").folder)
+
+
+async def test_secrets_are_on_disk_for_a_moment_only(target, job, tmp_path) -> None:
+    started = await start(target, job("echo ${#PASSWORD}", secrets={"PASSWORD": "canary"}))
+    await end_of(target, started)
+    assert (await printed(target, started))["stdout"] == "6\n"
+    files = [path for path in (tmp_path / "site").rglob("*") if path.is_file()]
+    assert files
+    assert not [path for path in files if b"canary" in path.read_bytes()]
+
+
+async def test_the_progress_of_an_attempt_says_for_what_it_waits(slurm, tmp_path) -> None:
+    target = batch_target(tmp_path / "site", slurm.env, options=["--hold"])
+    worker = Worker(tmp_path, target=target)
+    assignment = worker.assignment("while [ ! -e go ]; do sleep 0.1; done")
+    performing = asyncio.create_task(worker.performer.perform(assignment))
+
+    def told() -> str:
+        return assignment.progress.words if assignment.progress is not None else "nothing"
+
+    await until(told, lambda words: "is held there (JobHeldUser)" in words)
+    (row,) = [row for row in await Here(slurm.env).ask(Slurm().look()) if row.phase == "held"]
+    slurm.run("scontrol", "release", row.batch_id)
+    await until(told, lambda words: not words)
+    (worker.run_folder / "go").touch()
+    assert await performing == {"exit_code": 0}
+
+
+async def test_secrets_reach_a_job_that_begins_after_its_worker_was_cut_off(slurm, job, tmp_path) -> None:
+    said = {
+        "root": str(tmp_path / "site"), "batch_system": "slurm", "options": ["--hold"], "env": slurm.env,
+        "patience": QUICK._asdict(), "heeds_s": 0.1,
+    }  # fmt: skip
+    target = remote_target(shared_sshd().client, shared_sshd().port, said)
+    started = await start(target, job("echo ${#PASSWORD}", secrets={"PASSWORD": "canary"}))
+    await wait_for(target, started, "is held there")
+    shared_sshd().drop()
+    shared_sshd().start()
+    rows = await Here(slurm.env).ask(Slurm().look())
+    assert not isinstance(rows, CannotTell)
+    slurm.run("scontrol", "release", next(row.batch_id for row in rows if row.phase in ("waiting", "held")))
+    await end_of(target, started)
+    assert (await printed(target, started))["stdout"] == "6\n"
+    await close_hosts()

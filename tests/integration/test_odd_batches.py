@@ -1,0 +1,460 @@
+"""What sites, people and jobs do to a batch system and its files, and what becomes of the attempts. On a real Slurm."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shlex
+import subprocess
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import pytest
+
+from attempts import ENV, REF, alive, end_of, is_running, printed, python, shell, start, text_of
+from batch_systems import QUICK, batch_target, shared_slurm
+from trials.servers.slurm import SlurmServer
+from waiting import until
+from warrener.ids import AttemptRef
+from warrener.target import Ended, Job, Lost, Postponed, Seen, Started
+from warrener.targets.batch import member
+from warrener.targets.batch.reach import Here
+from warrener.targets.batch.system import Answer, Question
+from warrener.targets.batch.systems.slurm import Slurm
+from warrener.targets.batch.target import BatchTarget
+
+GOES = "echo ran >> count; while [ ! -e go ]; do sleep 0.1; done; wc -l < count"
+
+
+@pytest.fixture
+def slurm() -> Iterator[SlurmServer]:
+    server = shared_slurm()
+    yield server
+    server.run("scancel", "--user=root")
+
+
+@pytest.fixture
+def again(slurm: SlurmServer, tmp_path: Path) -> Callable[..., BatchTarget]:
+    """Make a target as each life of its worker does."""
+
+    def make(**how: Any) -> BatchTarget:
+        return batch_target(tmp_path / "site", slurm.env, **how)
+
+    return make
+
+
+@pytest.fixture
+def job(tmp_path: Path) -> Callable[..., Job]:
+    def make(*argv: str, **fields: Any) -> Job:
+        return Job(argv=argv, folder=tmp_path / "run", env=ENV, **fields)
+
+    return make
+
+
+def refs(number: int) -> list[AttemptRef]:
+    return [AttemptRef(REF.run, n, 1) for n in range(number)]
+
+
+def batches(folder: Path) -> list[Path]:
+    return list((folder / "site" / "batches").glob("wr*"))
+
+
+async def begins(target: BatchTarget, started: Started) -> None:
+    await until(lambda: target.look([started], 0), lambda seen: is_running(seen[started.ref]))
+
+
+class Meddled(Here):
+    """A way on which `instead` answers some questions itself; None: it does not."""
+
+    def __init__(self, env: Mapping[str, str], instead: Callable[[Question[Any]], Answer | None]) -> None:
+        super().__init__(env)
+        self._instead = instead
+
+    async def ask(self, question: Question[Any]) -> Any:
+        answer = self._instead(question)
+        return await super().ask(question) if answer is None else question.read(answer)
+
+
+def knows_nothing(question: Question[Any]) -> Answer | None:
+    """Answer as a controller that has lost its jobs."""
+    return Answer(0, "JOBID|STATE|REASON|NODELIST|NAME\n") if question.argv[0] == "squeue" else None
+
+
+def wrapped(folder: Path, env: Mapping[str, str], **scripts: str) -> dict[str, str]:
+    """Put scripts of a site before Slurm's own commands."""
+    folder.mkdir()
+    for name, script in scripts.items():
+        (folder / name).write_text(f"#!/bin/sh\n{script}\n")
+        (folder / name).chmod(0o755)
+    return {**env, "PATH": f"{folder}:{os.environ['PATH']}"}
+
+
+# ── batches that are there more than once, or less ───────────────────────────────────────────────────────────────
+
+
+async def test_a_second_copy_that_has_ended_ends_no_attempt(again, job, tmp_path) -> None:
+    target = again()
+    started = await start(target, job(*shell(GOES)))
+    await begins(target, started)
+    (kept,) = target._folders.all()
+    await Here(shared_slurm().env).ask(Slurm().submit(kept.batch))
+    await until(lambda: "is another job's" in text_of(batches(tmp_path)[0] / "log"))
+    for _ in range(3):
+        seen = await target.look([started], 2 * QUICK.settle)
+        assert is_running(seen[REF])
+    (tmp_path / "run" / "go").touch()
+    assert (await end_of(target, started)).exit_code == 0
+    assert (await printed(target, started))["stdout"] == "1\n"
+
+
+async def test_one_that_was_put_back_into_the_queue_is_lost(slurm, again, job) -> None:
+    target = again()
+    started = await start(target, job(*shell(GOES)))
+    await begins(target, started)
+    (row,) = [row for row in await Here(slurm.env).ask(Slurm().look()) if row.phase == "running"]
+    slurm.run("scontrol", "requeuehold", row.id)
+    assert "put back into the queue" in str(await end_of(target, started))
+
+
+async def test_nothing_is_left_though_a_life_ends_between_two_that_are_forgotten(again, job, tmp_path) -> None:
+    first = again(patience=QUICK._replace(gather=0.5))
+    both = await asyncio.gather(*(start(first, job("true"), ref=ref) for ref in refs(2)))
+    for one in both:
+        await end_of(first, one)
+    await first.forget(both[0])
+    assert batches(tmp_path)
+    later = again()
+    await later.forget(both[1])
+    await later.forget(both[1])
+    assert not batches(tmp_path)
+
+
+async def test_all_attempts_of_a_batch_in_doubt_wait_if_slurm_takes_none(slurm, again, job, tmp_path) -> None:
+    loses = Meddled(slurm.env, lambda question: Answer(None) if question.argv[0] == "sbatch" else None)
+    first = again(patience=QUICK._replace(gather=0.5), reach=loses)
+    starting = [asyncio.create_task(start(first, job("true"), ref=ref)) for ref in refs(2)]
+    await until(lambda: batches(tmp_path))
+    for one in starting:
+        one.cancel()
+    full = Answer(1, err="sbatch: error: Slurm temporarily unable to accept job, sleeping and retrying")
+    answers = [full]
+    later = again(
+        reach=Meddled(slurm.env, lambda asked: answers.pop() if asked.argv[0] == "sbatch" and answers else None)
+    )
+    answered = await asyncio.gather(*(later.start(ref, job("true"), note="note") for ref in refs(2)))
+    assert [type(one) for one in answered] == [Postponed, Postponed]
+    for ref in refs(2):
+        assert (await end_of(later, await start(later, job("true"), ref=ref))).exit_code == 0
+
+
+async def test_one_that_has_run_does_not_run_again_though_its_batch_is_refused(slurm, again, job, tmp_path) -> None:
+    first = again()
+    await end_of(first, await start(first, job(*shell("echo ran >> count"))))
+    (batches(tmp_path)[0] / "submitted").unlink()
+
+    def forgets(question: Question[Any]) -> Answer | None:
+        return Answer(1, err="Slurm temporarily unable") if question.argv[0] == "sbatch" else knows_nothing(question)
+
+    later = again(reach=Meddled(slurm.env, forgets))
+    assert (await end_of(later, await start(later, job(*shell("echo ran >> count"))))).exit_code == 0
+    assert (tmp_path / "run" / "count").read_text() == "ran\n"
+
+
+async def test_a_site_that_takes_few_jobs_at_a_time_gets_few(slurm, again, job, tmp_path) -> None:
+    says = "sbatch: error: Batch job submission failed: Invalid job array specification"
+
+    def limit(question: Question[Any]) -> Answer | None:
+        sizes = [int(word.rpartition("-")[2]) + 1 for word in question.argv if word.startswith("--array=")]
+        return Answer(1, err=says) if sizes and sizes[0] > 3 else None
+
+    target = again(patience=QUICK._replace(gather=0.5), reach=Meddled(slurm.env, limit))
+    started = await asyncio.gather(*(start(target, job("true"), ref=ref) for ref in refs(10)))
+    assert [(await end_of(target, one)).exit_code for one in started] == [0] * 10
+    assert len(batches(tmp_path)) in (4, 5)  # of two and of three
+
+
+async def test_one_whose_batch_is_damaged_still_runs_once(again, job, tmp_path) -> None:
+    first = again()
+    await begins(first, await start(first, job(*shell(GOES))))
+    (batches(tmp_path)[0] / "batch.json").write_text('{"members": 1')
+    later = again()
+    started = await start(later, job(*shell(GOES)))
+    assert is_running((await later.look([started], 3 * QUICK.settle))[REF])
+    (tmp_path / "run" / "go").touch()
+    assert (await end_of(later, started)).exit_code == 0
+    assert (await printed(later, started))["stdout"] == "1\n"
+
+
+async def test_one_that_is_lost_before_it_began_never_begins(slurm, again, job, tmp_path) -> None:
+    """Slurm hides it, and lets it begin when its loss has been told."""
+    target = again(options=["--hold"], reach=Meddled(slurm.env, knows_nothing))
+    started = await start(target, job(*shell(GOES)))
+    assert isinstance(await end_of(target, started), Lost)
+    (row,) = [row for row in await Here(slurm.env).ask(Slurm().look()) if row.phase == "held"]
+    slurm.run("scontrol", "release", row.batch_id)
+    await until(lambda: "is another job's" in text_of(batches(tmp_path)[0] / "log"))
+    assert not (tmp_path / "run" / "count").exists()
+
+
+async def test_one_that_slurm_has_forgotten_runs_on(slurm, again, job, tmp_path) -> None:
+    target = again(patience=QUICK._replace(settle=3.0), reach=Meddled(slurm.env, knows_nothing))
+    started = await start(target, job(*shell(GOES)))
+    await until((tmp_path / "run" / "count").exists)
+    assert is_running((await target.look([started], 9))[REF])
+    (tmp_path / "run" / "go").touch()
+    assert (await end_of(target, started)).exit_code == 0
+
+
+# ── what a site does to jobs ─────────────────────────────────────────────────────────────────────────────────────
+
+
+@contextmanager
+def slurm_with(more: Mapping[str, object]) -> Iterator[SlurmServer]:
+    with TemporaryDirectory(prefix="warrener-slurm-") as folder:
+        Path(folder).chmod(0o755)
+        server = SlurmServer(Path(folder), more=more)
+        try:
+            server.start()
+            yield server
+        finally:
+            server.stop()
+
+
+async def test_one_that_a_node_cannot_start_is_lost_and_takes_no_other_one_with_it(job, tmp_path) -> None:
+    prolog = tmp_path / "prolog"
+    prolog.write_text('#!/bin/sh\n[ "$SLURM_JOB_ID" != 1 ]\n')  # the last member has the number of the whole array
+    prolog.chmod(0o755)
+    with slurm_with({"Prolog": prolog}) as slurm:
+        target = batch_target(tmp_path / "site", slurm.env, QUICK._replace(gather=0.5))
+        started = await asyncio.gather(*(start(target, job("sleep", "3"), ref=ref) for ref in refs(3)))
+        ends = [await end_of(target, one) for one in started]
+        assert sorted(type(end).__name__ for end in ends) == ["Ended", "Ended", "Lost"]
+        assert [end.exit_code for end in ends if isinstance(end, Ended)] == [0, 0]
+        for one in started:
+            await target.forget(one)
+        rows = await Here(slurm.env).ask(Slurm().look())
+        assert not [row for row in rows if row.phase != "ended"]
+
+
+async def test_one_that_yields_its_node_to_an_urgent_job_is_lost(job, tmp_path) -> None:
+    urgent = "urgent Nodes=ALL PriorityTier=9"
+    preempts = {"PreemptType": "preempt/partition_prio", "PreemptMode": "CANCEL", "PartitionName": urgent}
+    with slurm_with(preempts) as slurm:
+        target = batch_target(tmp_path / "site", slurm.env, options=["--exclusive"])
+        started = await start(target, job("sleep", "300"))
+        await begins(target, started)
+        slurm.run("sbatch", "--partition=urgent", "--exclusive", "--output=/dev/null", "--wrap=true")
+        assert "was ended by the site on node n1 (PREEMPTED)" in str(await end_of(target, started))
+
+
+async def test_one_that_will_never_start_is_given_up_and_says_what_to_change(slurm, again, job) -> None:
+    slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=1")
+    try:
+        target = again()
+        started = await start(target, job("true", timeout_s=3600))
+        end = await end_of(target, started)
+        assert isinstance(end, Ended)
+        assert end.stopped == "refused"
+        assert "it asks for more time than it may have there (PartitionTimeLimit)" in str(end.error)
+        assert "lower its `timeout`" in str(end.error)
+        await target.forget(started)
+        assert not [row for row in await Here(slurm.env).ask(Slurm().look()) if row.phase == "never"]
+    finally:
+        slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=INFINITE")
+
+
+async def test_the_next_attempt_avoids_the_node_that_has_lost_one_unless_there_is_no_other(slurm, again, job) -> None:
+    asked: list[str] = []
+
+    def note(question: Question[Any]) -> None:
+        if question.argv[0] == "sbatch":
+            asked.append(next((word for word in question.argv if word.startswith("--exclude")), ""))
+
+    target = again(reach=Meddled(slurm.env, note))
+    started = await start(target, job("sleep", "60"))
+    await begins(target, started)
+    slurm.run("scontrol", "update", "NodeName=n1", "State=DOWN", "Reason=test")
+    assert isinstance(await end_of(target, started), Lost)
+    later = await start(target, job("true"), ref=REF._replace(attempt=2))
+    assert asked == ["", "--exclude=n1", ""]
+    assert (await end_of(target, later)).exit_code == 0
+
+
+# ── cancelling ───────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+async def test_a_cancel_whose_command_is_lost_is_repeated(slurm, again, job) -> None:
+    lost = [Answer(None), Answer(None)]
+    reach = Meddled(slurm.env, lambda asked: lost.pop() if asked.argv[0] == "scancel" and lost else None)
+    target = again(options=["--hold"], reach=reach)
+    started = await start(target, job("true"))
+    await target.end(started, "cancelled")
+    assert await end_of(target, started) == Lost("it was ended before it began")
+    assert not lost
+    assert not [row for row in await Here(slurm.env).ask(Slurm().look()) if row.phase == "waiting"]
+
+
+async def test_all_that_wait_are_cancelled_by_one_request(slurm, again, job) -> None:
+    asked: list[Sequence[str]] = []
+    reach = Meddled(slurm.env, lambda question: asked.append(question.argv))
+    target = again(options=["--hold"], patience=QUICK._replace(gather=0.5), reach=reach)
+    started = await asyncio.gather(*(start(target, job("true"), ref=ref) for ref in refs(20)))
+    await asyncio.gather(*(target.end(one, "cancelled") for one in started))
+    for one in started:
+        assert await end_of(target, one) == Lost("it was ended before it began")
+    assert len([argv for argv in asked if argv[0] == "scancel"]) == 1
+
+
+async def test_one_that_no_life_has_submitted_can_be_ended(again, job) -> None:
+    first = again()
+    first._starter.record_intent(first.folder_of(REF), job("true"), "note")
+    later = again()
+    (found,) = await later.found()
+    await later.end(found, "cancelled")
+    assert await end_of(later, found) == Lost("it was ended before it began")
+    await later.forget(found)
+
+
+async def test_one_that_waits_for_its_secrets_heeds_a_stop(again, job, tmp_path) -> None:
+    first = again()
+    started = await start(first, job("true", secrets={"PASSWORD": "canary"}))
+    await until((first.folder_of(REF) / "asks").exists)
+    later = again()
+    await later.end(started, "cancelled")
+    assert (await end_of(later, started)).stopped == "cancelled"
+
+
+async def test_one_whose_runner_stands_still_is_cancelled_there(again, job) -> None:
+    target = again(patience=QUICK._replace(end=1.0))
+    started = await start(target, job(*shell("kill -STOP $PPID; sleep 300"), grace_s=0.5))
+    await begins(target, started)
+    await target.end(started, "cancelled")
+    assert await end_of(target, started)
+
+
+# ── words and files of any kind ──────────────────────────────────────────────────────────────────────────────────
+
+
+async def test_arguments_are_bytes_of_any_kind(again, job) -> None:
+    odd = ["", "a\nb", "'\"`$(id)\\", "\udcff\udc80", "ü%j%%", "x" * 100_000]
+    target = again()
+    started = await start(target, job(*python("import os, sys; os.write(1, ascii(sys.argv[1:]).encode())"), *odd))
+    assert (await end_of(target, started)).exit_code == 0
+    assert (await printed(target, started))["stdout"] == ascii(odd)
+
+
+@pytest.mark.parametrize("name", ['it\'s "50%j" $off', "a\\b %u", "ü\udcff"])
+async def test_folders_have_names_of_any_kind(slurm, job, tmp_path, name: str) -> None:
+    target = batch_target(tmp_path / name, slurm.env)
+    started = await start(target, job(*shell("echo here")))
+    assert (await end_of(target, started)).exit_code == 0
+    assert (await printed(target, started))["stdout"] == "here\n"
+    assert [path.name for path in (tmp_path / name / "batches").glob("wr*/log")] == ["log"]
+
+
+@pytest.mark.parametrize(
+    "does",
+    ["rm -rf ../site/attempts/*", "cd ../site/attempts/*; rm owner runner; mkdir owner; mkfifo end.json",
+     "cd ../site/attempts/*; rm -f *; touch asks stop", "rm -rf ../site/batches", "echo x > ../site/attempts/*/owner"],
+)  # fmt: skip
+async def test_an_attempt_ends_whatever_its_job_does_to_its_files(again, job, tmp_path, does: str) -> None:
+    target = again()
+    started = await start(target, job(*shell(f"cd {shlex.quote(str(tmp_path))}/run; {does}")))
+    assert isinstance(await end_of(target, started), Ended | Lost)
+    await target.forget(started)
+    assert await target.found() == []
+
+
+async def test_words_of_the_site_around_the_answers_do_no_harm(slurm, again, job, tmp_path) -> None:
+    noisy = 'echo "Welcome: 12 | 3"; {} "$@"; code=$?; echo; echo "job 77 | costs 3"; exit $code'
+    commands = ("sbatch", "squeue")
+    env = wrapped(tmp_path / "bin", slurm.env, **{one: noisy.format(f"/usr/bin/{one}") for one in commands})
+    slurm.run("sbatch", "--hold", "--job-name=a|b\n7_0|RUNNING|None|n1|c", "--wrap=true")
+    target = again(reach=Here(env))
+    started = await start(target, job(*shell("sleep 1; exit 3")))
+    assert (await end_of(target, started)).exit_code == 3
+
+
+async def test_a_question_without_an_answer_and_without_an_error_ends_nothing(slurm, again, job, tmp_path) -> None:
+    silent = Meddled(slurm.env, lambda question: Answer(0) if question.argv[0] == "squeue" else None)
+    target = again(reach=silent, options=["--hold"])
+    started = await start(target, job("true"))
+    seen = await target.look([started], 4 * QUICK.settle)
+    assert isinstance(seen[REF], Seen)
+
+
+async def test_a_command_that_is_given_up_leaves_no_process(slurm, tmp_path) -> None:
+    env = wrapped(tmp_path / "bin", slurm.env, squeue='sleep 300 & echo $! > "$HOME/pid"; wait') | {
+        "HOME": str(tmp_path)
+    }
+    question = Question(("squeue",), lambda answer: answer, within_s=1)
+    async with asyncio.timeout(20):
+        assert (await Here(env).ask(question)).code is None
+    await until(lambda: not alive(int(text_of(tmp_path / "pid"))))
+
+
+async def test_the_jobs_of_this_user_are_asked_for_whatever_the_environment_says(
+    slurm, job, tmp_path, monkeypatch
+) -> None:
+    monkeypatch.setenv("LOGNAME", "nobody")
+    target = batch_target(tmp_path / "site", slurm.env)
+    started = await start(target, job(*shell("sleep 4; exit 3")))
+    assert (await end_of(target, started)).exit_code == 3
+
+
+async def test_without_a_batch_system_attempts_wait(again, job) -> None:
+    answer = await again(reach=Here({"PATH": "/nowhere"})).start(REF, job("true"), note="note")
+    assert isinstance(answer, Postponed)
+    assert "sbatch cannot be started" in answer.why
+
+
+# ── disks ────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+@pytest.fixture
+def small_disk(tmp_path: Path) -> Iterator[Path]:
+    folder = tmp_path / "small"
+    folder.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1M", "small", folder], check=True)
+    yield folder
+    subprocess.run(["umount", "--lazy", folder], check=True)
+
+
+def fill(folder: Path) -> None:
+    with (folder / "fill").open("wb", buffering=0) as file:
+        try:
+            while True:
+                file.write(bytes(4096))
+        except OSError:
+            pass
+
+
+async def test_a_disk_that_is_full_after_the_submission_fails_nothing(slurm, job, small_disk) -> None:
+    def fills(question: Question[Any]) -> Answer | None:
+        if question.argv[0] == "sbatch":
+            fill(small_disk)
+        return None
+
+    target = batch_target(small_disk, slurm.env, reach=Meddled(slurm.env, fills), options=["--hold"])
+    started = await start(target, job("true"))
+    (small_disk / "fill").unlink()
+    await target.end(started, "cancelled")
+    assert isinstance(await end_of(target, started), Lost)
+
+
+async def test_a_member_that_has_its_link_knows_it_though_nfs_denies_it(tmp_path, monkeypatch) -> None:
+    link = os.link
+
+    def linked_before(source: str, target: str) -> None:
+        link(source, target)
+        raise FileExistsError
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(os, "link", linked_before)
+    assert member.take("first")
+    monkeypatch.setattr(os, "link", link)
+    assert not member.take("second")
+    assert [path.name for path in tmp_path.iterdir()] == ["owner"]

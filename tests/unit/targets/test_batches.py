@@ -1,0 +1,187 @@
+"""How attempts come to a batch system and back, without one."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from owner import virtual
+from warrener.ids import RunId, TaskRef
+from warrener.targets.batch.bad_nodes import BadNodes
+from warrener.targets.batch.budget import HALVED_S, Sparing
+from warrener.targets.batch.folders import Attempt, Kept
+from warrener.targets.batch.queue import Queue
+from warrener.targets.batch.submitting import AS_USUAL, Present, Submitter
+from warrener.targets.batch.system import Answer, Batch, Question, Wait
+from warrener.targets.batch.systems.slurm import Slurm
+
+HEADER = "JOBID|STATE|REASON|NODELIST|NAME\n"
+
+
+class Scripted:
+    """A way to a batch system that answers as a test says, and notes what was asked and when."""
+
+    def __init__(self, answer: Callable[[str, Question[Any]], Answer]) -> None:
+        self._answer = answer
+        self.asked: list[tuple[float, tuple[str, ...]]] = []
+
+    async def ask(self, question: Question[Any]) -> Any:
+        self.asked.append((asyncio.get_running_loop().time(), tuple(question.argv)))
+        return question.read(self._answer(question.argv[0], question))
+
+    def times(self, command: str) -> list[float]:
+        return [at_s for at_s, argv in self.asked if argv[0] == command]
+
+
+class InMemory:
+    """The folders of batches, without a disk."""
+
+    def __init__(self) -> None:
+        self.sizes: list[int] = []
+
+    def make(self, attempts: Collection[Attempt]) -> Kept:
+        self.sizes.append(len(attempts))
+        name = f"wr{len(self.sizes):012}"
+        members = [attempt.folder.name for attempt in attempts]
+        return Kept(Batch(name, Path("/batches", name), len(members), "true"), members, None)
+
+    def note_submitted(self, name: str, number: str) -> None:
+        pass
+
+    def remove(self, name: str) -> None:
+        pass
+
+
+def takes_all(command: str, question: Question[Any]) -> Answer:
+    return Answer(0, "7" if command == "sbatch" else HEADER)
+
+
+# ── budget ───────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def sparing(reach: Scripted) -> Sparing:
+    return Sparing(reach, Slurm().wants_fewer, looks_a_minute=6, acts_a_second=2)
+
+
+@virtual
+async def test_a_batch_system_hears_no_more_than_its_budget() -> None:
+    reach = Scripted(takes_all)
+    way = sparing(reach)
+    await asyncio.gather(
+        *(way.ask(Slurm().look()) for _ in range(13)), *(way.ask(Slurm().cancel("7")) for _ in range(5))
+    )
+    assert reach.times("squeue") == [0.0] * 6 + [60.0] * 6 + [120.0]
+    assert reach.times("scancel") == [0.0, 0.0, 1.0, 1.0, 2.0]
+
+
+@virtual
+async def test_one_that_wants_fewer_requests_gets_half_as_many_for_ten_minutes() -> None:
+    said = ["squeue: error: RPC rate limited 3 times. Sleeping for 4 seconds then trying again."]
+    reach = Scripted(lambda _, __: Answer(0, HEADER, said.pop() if said else ""))
+    way = sparing(reach)
+    for _ in range(31):
+        await way.ask(Slurm().look())
+    times = reach.times("squeue")
+    assert times[:6] == [0.0] * 3 + [60.0] * 3
+    assert len([at_s for at_s in times if at_s < HALVED_S]) == 30
+
+
+# ── submitting ───────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def submitter(reach: Scripted, folders: InMemory, present: Callable[[], Present]) -> Submitter:
+    return Submitter(folders, Slurm(), reach, AS_USUAL, present)  # type: ignore[arg-type]
+
+
+def attempt(number: int) -> Attempt:
+    return Attempt(Path("/attempts", str(number)), (), has_secrets=False)
+
+
+async def submit_in_a_stream(to: Submitter, number: int, every_s: float) -> None:
+    async def one(place: int) -> None:
+        await asyncio.sleep(place * every_s)
+        assert isinstance(await to.submit(attempt(place)), Kept)
+
+    await asyncio.gather(*(one(place) for place in range(number)))
+
+
+@virtual
+async def test_one_that_comes_alone_is_submitted_at_once() -> None:
+    reach, folders = Scripted(takes_all), InMemory()
+    await submit_in_a_stream(submitter(reach, folders, lambda: Present(0, 0)), 3, every_s=20.0)
+    assert reach.times("sbatch") == pytest.approx([0.2, 20.2, 40.2])
+
+
+@virtual
+async def test_a_stream_comes_in_large_batches_once_many_wait() -> None:
+    reach, folders = Scripted(takes_all), InMemory()
+    await submit_in_a_stream(
+        submitter(reach, folders, lambda: Present(*[sum(folders.sizes)] * 2)), 10_000, every_s=0.01
+    )
+    assert sum(folders.sizes) == 10_000
+    assert len(folders.sizes) <= 40
+
+
+@pytest.mark.parametrize(
+    "says",
+    [
+        "Munge encode failed\nslurm_send_node_msg: auth_g_create: REQUEST_SUBMIT_BATCH_JOB has authentication error",
+        "fetch_config: DNS SRV lookup failed\n_establish_config_source: failed to fetch config",
+        "ClusterName needs to be specified\nsbatch: fatal: Unable to process configuration file",
+    ],
+)
+def test_a_job_waits_while_its_host_cannot_speak_to_slurm(says: str) -> None:
+    question = Slurm().submit(Batch("wr1", Path("/batches/wr1"), 1, "true"))
+    assert isinstance(question.read(Answer(1, err=says)), Wait)
+
+
+@virtual
+async def test_a_site_that_is_full_is_left_alone_until_a_tenth_of_ours_has_left() -> None:
+    says = "sbatch: error: AssocMaxSubmitJobLimit\nsbatch: error: Batch job submission failed: Job violates"
+    reach, folders, there = Scripted(lambda *_: Answer(1, err=says)), InMemory(), [Present(1000, 900)]
+    to = submitter(reach, folders, lambda: there[0])
+    answers = await asyncio.gather(*(to.submit(attempt(number)) for number in range(1200)))
+    assert all(isinstance(answer, Wait) for answer in answers)
+    asked = len(reach.asked)
+    assert asked < 12
+    assert isinstance(await to.submit(attempt(0)), Wait)
+    assert len(reach.asked) == asked
+    there[0] = Present(899, 800)
+    await to.submit(attempt(0))
+    assert len(reach.asked) > asked
+
+
+# ── cancelling ───────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+@virtual
+async def test_a_whole_array_is_cancelled_by_one_request_and_before_parts_of_others() -> None:
+    rows = [f"{array}_{place}|PENDING|Priority||wr{array:012}" for array in (7, 8) for place in range(12)]
+    reach = Scripted(lambda command, _: Answer(0, HEADER + "\n".join(rows) if command == "squeue" else ""))
+
+    async def heard(_: float) -> None:
+        ours = [row for array in (7, 8) for row in queue.rows_of_batch(f"wr{array:012}")]
+        await queue.cancel([row for row in ours if row.batch_id == "8" or row.member.place in (0, 1, 2, 5)])
+
+    queue = Queue(Slurm(), reach, AS_USUAL, heard)
+    queue.ask_if_due()
+    await asyncio.sleep(1)
+    assert [argv for _, argv in reach.asked[1:]] == [("scancel", "8"), ("scancel", "7_[0-2,5]")]
+
+
+# ── nodes ────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def test_bad_nodes_are_few_and_forgotten_after_some_hours() -> None:
+    now_s = [0.0]
+    nodes, task = BadNodes(lambda: now_s[0]), TaskRef(RunId("0123456789abcdef"), 1)
+    for number in range(7):
+        nodes.add(task, f"n{number}")
+    assert nodes.of(task) == ["n2", "n3", "n4", "n5", "n6"]
+    assert nodes.of(TaskRef(task.run, 2)) == []
+    now_s[0] = 7 * 3600.0
+    assert nodes.of(task) == []
