@@ -2,8 +2,8 @@
 
 The promises of an implementation:
 
-* `start` returns once the attempt's intent is on disk at the target, and a process there holds the attempt. Starting an
-  attempt again returns the running one: it never runs twice.
+* `start` returns once the attempt's intent is on disk at the target, and a process or a batch system there has the
+  attempt. Starting an attempt again returns the present one: it never runs twice.
 * Started jobs outlive the worker. `found` lists them after a restart, and `look` reports them as before.
 * `look` asks about all jobs at once, and reports an end again until it is forgotten. A target that does not answer
   never means an end.
@@ -17,7 +17,7 @@ The place of a target's files is its own affair: `recorded` reads them.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import PurePath
 from typing import Literal, NamedTuple, Protocol, runtime_checkable
@@ -112,6 +112,8 @@ class Job:
     checkpoint: Checkpoint | None = None
     resources: Resources = AS_THEY_COME
     """The resources that it may use. A target holds the job to those that it can."""
+    options: Mapping[str, str] = field(default_factory=dict)
+    """What it chooses of its batch system, such as a partition. A target without one refuses the job."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,7 +157,8 @@ class Ended:
 
     exit_code: int
     seconds: float
-    stopped: Literal["timeout", "lease", "cancelled", "not yours"] | None = None
+    stopped: Literal["timeout", "lease", "orphaned", "cancelled", "not yours", "refused"] | None = None
+    """`refused`: its place will never run it as it is; `error` says why, and what to change."""
     error: str | None = None
     """Why the command could not be started at all (no such command, no permission)."""
     parts: Sequence[PartEnd] = ()
@@ -169,6 +172,8 @@ class Lost(NamedTuple):
     """A job whose end will never be known, and of which nothing is left, for example after a restart of its host."""
 
     why: str
+    by_its_place: bool = False
+    """Whether the place lost it for sure, and not the job itself: its node has failed, say."""
 
 
 class CannotTell(NamedTuple):
@@ -232,6 +237,8 @@ class Target(Protocol):
     async def look(self, jobs: Collection[Started], within_s: float) -> Mapping[AttemptRef, State]:
         """Return the state of each job, as soon as one of them has ended, or after this many seconds.
 
+        A target whose jobs wait there also returns when one of them has begun.
+
         With 0 seconds this waits only for the details of ended jobs.
         """
         ...
@@ -259,4 +266,75 @@ class Leased(Protocol):
 
     async def extend(self, job: Started, lease_until_s: float) -> None:
         """Move the lease; no effect once the job has ended. After a failure the job ends with its present lease."""
+        ...
+
+
+class JobFile(NamedTuple):
+    """A file of a job, a folder, or a link, by its name below the job's folder. `mode` has its permissions."""
+
+    name: str
+    kind: Literal["file", "folder", "link"]
+    mode: int = 0
+    size_bytes: int = 0
+    sha256: str = ""
+    link: str = ""
+    """Where a link leads."""
+
+
+@runtime_checkable
+class Elsewhere(Protocol):
+    """A target whose jobs do not see the files of the worker's host.
+
+    It keeps the files of a run by their digests, as long as the run's folder is there. All methods may raise OSError.
+    """
+
+    async def fill(self, run: PurePath, folder: PurePath, files: Sequence[JobFile]) -> Collection[str]:
+        """Put files of a run into a folder there, each checked; return the digests of those that it does not have."""
+        ...
+
+    async def put(self, run: PurePath, file: JobFile, source: int) -> None:
+        """Bring a file of a run there from a descriptor, whole and checked, or not at all."""
+        ...
+
+    async def keep(self, run: PurePath, folder: PurePath, names: Sequence[str]) -> Sequence[JobFile]:
+        """Return what has these names in a folder there, and keep it for other jobs of the run.
+
+        Raises TaskFailed as `warrener.files.trees.found` does.
+        """
+        ...
+
+    def get(self, folder: PurePath, file: JobFile) -> AsyncIterator[bytes]:
+        """Read a file from a folder there."""
+        ...
+
+
+class Words(NamedTuple):
+    """The last words of a worker at the place of its jobs. `token`: how often its name was taken there; 0: never."""
+
+    token: int
+    said: str
+    silent_s: float = 0.0
+    """How old they are, by the clock of the file system."""
+
+
+@runtime_checkable
+class KeepersPlace(Protocol):
+    """A place of jobs that several workers with one name can reach: it lets only one of them act, its keeper.
+
+    The others stand by. All methods may raise OSError.
+    """
+
+    async def hear(self, host: str) -> Words:
+        """Return the last words of the keeper, and note that a worker of this host stands by; empty: it does not."""
+        ...
+
+    async def take(self, token: int) -> bool:
+        """Become the keeper if this is the next number, and nobody else has taken it; return whether that is so."""
+        ...
+
+    async def tell(self, said: str) -> Sequence[str]:
+        """Leave the words of the keeper; return the hosts of the workers that stand by.
+
+        Raises Fenced if another worker is the keeper by now.
+        """
         ...

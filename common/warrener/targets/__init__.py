@@ -1,1 +1,1 @@
-"""The targets: one module each, behind `warrener.target`."""
+"""The targets, behind `warrener.target`: this host, a batch system, an SSH host."""

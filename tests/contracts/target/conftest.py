@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import resource
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -9,10 +10,14 @@ from contextlib import AbstractContextManager, asynccontextmanager, contextmanag
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from attempts import ENV, end_all
+from batch_systems import QUICK, batch_target, shared_slurm
+from sampling import some
+from ssh_servers import close_hosts, remote_target, shared_sshd
 from warrener.target import Job, Target
 from warrener.targets.local import LocalTarget
 
@@ -45,8 +50,65 @@ def without_descriptors() -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-TARGETS = {"local": local}
+@asynccontextmanager
+async def slurm(folder: Path) -> AsyncIterator[Place]:
+    server = await asyncio.to_thread(shared_slurm)
+    at = folder / "site"
+    yield Place(partial(batch_target, at, server.env), partial(out_of_reach, at))
+
+
+@contextmanager
+def out_of_reach(folder: Path) -> Iterator[None]:
+    """Let a shared file system be gone for a while."""
+    away = folder.rename(folder.with_name("away"))
+    try:
+        yield
+    finally:
+        away.rename(folder)
+
+
+@asynccontextmanager
+async def ssh(folder: Path, **said: Any) -> AsyncIterator[Place]:
+    """Lend the targets of an SSH host, which is this one."""
+    server = shared_sshd()
+    settings = {"root": str(folder / "site"), "batch_system": "", **said}
+
+    @contextmanager
+    def away() -> Iterator[None]:
+        server.drop()
+        try:
+            yield
+        finally:
+            server.start()
+
+    yield Place(partial(remote_target, server.client, server.port, settings), away)
+    await close_hosts()
+
+
+@asynccontextmanager
+async def slurm_by_ssh(folder: Path) -> AsyncIterator[Place]:
+    env = (await asyncio.to_thread(shared_slurm)).env
+    quick = {"patience": QUICK._asdict(), "heeds_s": 0.1, "options": [], "env": env}
+    async with ssh(folder, batch_system="slurm", **quick) as place:
+        yield place
+
+
+TARGETS = {"local": local, "slurm": slurm, "ssh": ssh, "slurm by ssh": slurm_by_ssh}
 """What lends each target, given a folder of the test."""
+
+
+SAMPLED = {"slurm": 25, "ssh": 15, "slurm by ssh": 8}
+"""How many tests run on the targets that take long."""
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Leave some tests of the slow targets out."""
+    left_out = set()
+    for name, number in SAMPLED.items():
+        its = [item for item in items if getattr(item, "callspec", None) and item.callspec.params.get("place") == name]
+        left_out |= set(its) - set(some(its, number))
+    config.hook.pytest_deselected(items=[item for item in items if item in left_out])
+    items[:] = [item for item in items if item not in left_out]
 
 
 @pytest.fixture(params=TARGETS)

@@ -16,7 +16,7 @@ async def test_a_job_may_save_its_state_once_its_time_is_over(target, job):
     started = await start(target, job(*saves, checkpoint=Checkpoint(ASKED, 60.0), timeout_s=0.4))
     ended = await end_of(target, started)
     assert (ended.exit_code, ended.stopped) == (85, "timeout")
-    assert printed(target, started)["both"] == "saved\n"
+    assert (await printed(target, started))["both"] == "saved\n"
 
 
 async def test_a_job_that_takes_too_long_to_save_is_ended(target, job):
@@ -31,4 +31,4 @@ async def test_a_job_is_asked_again_and_again(target, job):
     counts = shell("trap 'n=x$n; echo $n' USR1; while test \"$n\" != xxx; do sleep 0.02; done")
     started = await start(target, job(*counts, checkpoint=Checkpoint(ASKED, 1.0, 0.2)))
     assert (await end_of(target, started)).exit_code == 0
-    assert printed(target, started)["both"] == "x\nxx\nxxx\n"
+    assert (await printed(target, started))["both"] == "x\nxx\nxxx\n"

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from attempts import end_of, printed, shell, start
@@ -11,14 +13,14 @@ from warrener.errors import Cause, TaskFailed
 async def test_the_command_meets_no_shell(target, job):
     started = await start(target, job("echo", "$(id); `id` > x"))
     await end_of(target, started)
-    assert printed(target, started)["stdout"] == "$(id); `id` > x\n"
+    assert (await printed(target, started))["stdout"] == "$(id); `id` > x\n"
 
 
 async def test_it_runs_in_its_folder_with_the_files_that_it_brings(target, job):
     work = job("./way/run.sh", files={"way/run.sh": "#!/bin/sh\npwd; cat data", "data": "hello"})
     started = await start(target, work)
     assert (await end_of(target, started)).exit_code == 0
-    assert printed(target, started)["stdout"] == f"{work.folder}\nhello"
+    assert (await printed(target, started))["stdout"] == f"{work.folder}\nhello"
 
 
 @pytest.mark.parametrize("name", ["../x", "/x", "a/../../x"])
@@ -39,38 +41,38 @@ async def test_it_has_its_variables_and_secrets(target, job):
     script = 'echo "$PLAIN $PASSWORD"'
     started = await start(target, job(*shell(script), env={"PLAIN": "ü"}, secrets={"PASSWORD": "canary"}))
     await end_of(target, started)
-    assert printed(target, started)["stdout"].encode("latin-1").decode() == "ü canary\n"
+    assert (await printed(target, started))["stdout"].encode("latin-1").decode() == "ü canary\n"
 
 
 async def test_its_output_can_be_read_up_to_a_bound(target, job):
     started = await start(target, job(*shell('printf 1234567 > "$WARRENER_OUTPUT"')))
     await end_of(target, started)
     recorded = target.recorded(started)
-    assert (recorded.output(100), recorded.output(3)) == (b"1234567", b"123")
+    assert [await asyncio.to_thread(recorded.output, most) for most in (100, 3)] == [b"1234567", b"123"]
 
 
 async def test_without_output_there_is_none(target, job):
     started = await start(target, job("true"))
     await end_of(target, started)
-    assert target.recorded(started).output(100) is None
+    assert await asyncio.to_thread(target.recorded(started).output, 100) is None
 
 
 async def test_an_output_that_cannot_be_read_is_told(target, job):
     started = await start(target, job(*shell('mkdir "$WARRENER_OUTPUT"')))
     await end_of(target, started)
     with pytest.raises(OSError, match=r"."):
-        target.recorded(started).output(100)
+        await asyncio.to_thread(target.recorded(started).output, 100)
 
 
 async def test_its_last_whole_line_says_how_far_it_is(target, job):
     script = 'printf "1/3\\n2/3 second\\n3/3 unfinish" >> "$WARRENER_PROGRESS"'
     started = await start(target, job(*shell(script)))
     await end_of(target, started)
-    assert target.recorded(started).progress() == "2/3 second"
+    assert await asyncio.to_thread(target.recorded(started).progress) == "2/3 second"
 
 
 async def test_a_line_that_is_too_long_says_nothing(target, job):
     script = 'head -c 100000 /dev/zero | tr "\\0" x > "$WARRENER_PROGRESS"; echo >> "$WARRENER_PROGRESS"'
     started = await start(target, job(*shell(script)))
     await end_of(target, started)
-    assert not target.recorded(started).progress()
+    assert not await asyncio.to_thread(target.recorded(started).progress)

@@ -19,7 +19,7 @@ async def runs(target, job):
     """Count how often the job ran that leaves a line in `count`: another one, in the same folder, reads it."""
     started = await start(target, job("cat", "count"), ref=NEXT)
     await end_of(target, started)
-    return printed(target, started)["stdout"].count("ran\n")
+    return (await printed(target, started))["stdout"].count("ran\n")
 
 
 async def test_starting_twice_runs_once(target, job):
@@ -49,7 +49,7 @@ async def test_another_life_finds_it_with_its_note_and_sees_it_run_and_end(place
     else:
         assert found.lease_until_s is None
     assert is_running((await later.look([found], 0))[REF])
-    assert printed(later, found)["stdout"] == "begun\n"
+    assert (await printed(later, found))["stdout"] == "begun\n"
     await later.end(found, "cancelled")
     ended = await end_of(later, found)
     assert ended.stopped == "cancelled"

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import signal
 
+import pytest
+
 from attempts import REF, end_of, has_printed, is_running, shell, start
 from waiting import until
 from warrener.ids import AttemptRef
@@ -32,11 +34,14 @@ async def test_one_that_runs_is_waited_for_no_longer_than_asked(target, job):
             assert isinstance((await target.look([started], within_s))[REF], Seen)
 
 
-async def test_that_the_target_does_not_answer_is_no_end(place, target, job):
+@pytest.mark.parametrize("within_s", [0, 60])
+@pytest.mark.parametrize("life", ["the same", "another"])
+async def test_that_the_target_does_not_answer_is_no_end(place, target, job, life, within_s):
     started = await start(target, job(*shell("echo begun; sleep 60")))
     await has_printed(target, started, "begun")
+    target = target if life == "the same" else place.again()
     with place.silent():
-        assert isinstance((await target.look([started], 60))[REF], CannotTell)
+        assert isinstance((await target.look([started], within_s))[REF], CannotTell)
     await until(lambda: target.look([started], 0), lambda seen: is_running(seen[REF]))
 
 

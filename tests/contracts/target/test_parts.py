@@ -20,7 +20,7 @@ async def test_they_run_in_turn_in_one_folder_and_the_last_hears_of_the_main_one
     ended = await end_of(target, started)
     assert exits(ended) == [("before", 0), ("main", 3), ("after", 0)]
     assert (ended.exit_code, ended.stopped) == (3, None)
-    assert printed(target, started)["both"] == "before\nhere\nafter failed 3\n"
+    assert (await printed(target, started))["both"] == "before\nhere\nafter failed 3\n"
 
 
 @pytest.mark.parametrize(("code", "always", "said"), [(4, False, ""), (4, True, "after skipped\n"), (5, True, "")])
@@ -29,7 +29,7 @@ async def test_the_main_one_does_not_run_if_the_one_before_fails(target, job, co
     started = await start(target, job(*shell("echo main"), before=before, after=after))
     ended = await end_of(target, started)
     assert (ended.exit_code, exits(ended)) == (code, [("before", code), ("after", 0)][: 2 if said else 1])
-    assert printed(target, started)["both"] == said
+    assert (await printed(target, started))["both"] == said
 
 
 async def test_the_last_runs_when_the_time_of_the_others_is_over(target, job):
@@ -38,7 +38,7 @@ async def test_the_last_runs_when_the_time_of_the_others_is_over(target, job):
     ended = await end_of(target, started)
     assert ended.stopped == "timeout"
     assert [(one.part, one.trouble) for one in ended.parts] == [("before", None), ("main", "timeout"), ("after", None)]
-    assert printed(target, started)["both"] == "after timeout 143\n"
+    assert (await printed(target, started))["both"] == "after timeout 143\n"
 
 
 async def test_the_last_has_a_time_of_its_own(target, job):

@@ -56,9 +56,11 @@ async def is_unlocked(target, job):
 
 async def test_when_its_time_runs_out_though_its_worker_is_frozen(target, job, runs_out):
     what, fields, lease_s = runs_out
-    script = "trap 'echo over; exit 5' TERM; while :; do sleep 0.02; done"
+    script = "trap 'exit 5' TERM; echo begun; while :; do sleep 0.02; done"
     started = await start(target, job(*shell(script), **fields), lease_s=lease_s)
-    until_now(lambda: has_said(target, started, "over"))  # the loop stands still meanwhile
+    begun_s = soon(0)
+    await has_printed(target, started, "begun")
+    until_now(lambda: soon(0) > begun_s + SOON_S + 2.0)  # the loop stands still meanwhile
     ended = await end_of(target, started)
     assert (ended.stopped, ended.exit_code) == (what, 5)
 
@@ -89,7 +91,7 @@ async def test_one_may_clean_up_within_its_grace(target, job):
     await target.end(started, "cancelled")
     ended = await end_of(target, started)
     assert (ended.stopped, ended.exit_code) == ("cancelled", 5)
-    assert has_said(target, started, "cleaned")
+    assert await has_said(target, started, "cleaned")
 
 
 async def test_one_that_has_ended_stays_as_it_is(target, job):

@@ -1,0 +1,125 @@
+"""Questions and answers with the program on another host, many at a time, over one pair of streams."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import json
+from collections.abc import Callable, Mapping
+from typing import Any, Protocol
+
+import structlog
+
+from warrener.errors import Cause, Fenced, TaskFailed, Unavailable, in_short
+from warrener.targets.remote import wire
+from warrener.targets.remote.packing import packed
+
+log = structlog.get_logger(__name__)
+
+_BEGIN_S = 60.0
+
+
+class Cut(Unavailable):
+    """The channel was cut, and the question may have been heard or not."""
+
+
+class Reading(Protocol):
+    """The stream of answers."""
+
+    async def readexactly(self, n: int, /) -> bytes: ...
+    async def readuntil(self, separator: bytes, /) -> bytes: ...
+
+
+class Writing(Protocol):
+    """The stream of questions."""
+
+    def write(self, data: bytes, /) -> object: ...
+    async def drain(self) -> None: ...
+
+
+class Channel:
+    """A program that answers. `begin` makes it; `close` of the caller ends the streams."""
+
+    def __init__(self, answers: Reading, questions: Writing, close: Callable[[], object]) -> None:
+        self._answers, self._questions, self._close = answers, questions, close
+        self._numbers = itertools.count()
+        self._asked: dict[int, asyncio.Future[Mapping[str, Any]]] = {}
+        self._reading: asyncio.Task[None] | None = None
+        self.is_cut = False
+
+    async def begin(self, said: Mapping[str, Any]) -> None:
+        """Let the other side become the program; raises Unavailable with the reason if it cannot."""
+        digest, program = packed()
+        try:
+            async with asyncio.timeout(_BEGIN_S):
+                self._questions.write(json.dumps({**said, "digest": digest}).encode() + b"\n")
+                word = await self._word()
+                if word == "send":
+                    self._questions.write(b"%d\n" % len(program) + program)
+                    await self._questions.drain()
+                    word = await self._word()
+        except Exception as error:
+            self.close()
+            raise Unavailable("Python 3.11 or newer does not answer there") from error
+        if word != "ready":
+            self.close()
+            old, why = word.removeprefix("old "), word.removeprefix("broken ")
+            raise Unavailable(f"Python 3.11 or newer is needed there, and it is {old}" if old != word else why[:500])
+        self._reading = asyncio.create_task(self._read())
+
+    async def ask(self, do: str, **said: Any) -> Any:
+        """Ask, and return the answer; raises what the target there raised, or Cut."""
+        if self.is_cut:
+            raise Cut("the channel is cut")
+        number = next(self._numbers)
+        answered = self._asked[number] = asyncio.get_running_loop().create_future()
+        try:
+            self._questions.write(wire.frame({"id": number, "do": do, "with": said}))
+            answer = await answered
+        except OSError as error:
+            raise Cut("the channel is cut") from error
+        finally:
+            self._asked.pop(number, None)
+        if "failed" in answer:
+            cause, message, blames_host = answer["failed"]
+            raise TaskFailed(Cause(cause), str(message), blames_host=bool(blames_host))
+        if "fenced" in answer:
+            raise Fenced(str(answer["fenced"])[:500])
+        if "broke" in answer:
+            raise (OSError if answer.get("os_error") else RuntimeError)(f"on the other host: {answer['broke']}")
+        return answer["is"]
+
+    def close(self) -> None:
+        """End the channel; jobs there go on."""
+        self.is_cut = True
+        if self._reading is not None:
+            self._reading.cancel()
+        self._fail()
+        self._close()
+
+    async def _word(self) -> str:
+        """Return the next word of the other side, behind whatever its host says to everybody."""
+        await self._answers.readuntil(wire.MARK)
+        return (await self._answers.readuntil(b"\n")).decode(errors="replace").strip()
+
+    async def _read(self) -> None:
+        """Take the answers until the channel is cut, in whatever way that shows."""
+        try:
+            while True:
+                (length,) = wire.LENGTH.unpack(await self._answers.readexactly(wire.LENGTH.size))
+                if length > wire.MOST_BYTES:
+                    break
+                answer = json.loads(await self._answers.readexactly(length))
+                answered = self._asked.get(answer["id"])
+                if answered is not None and not answered.done():
+                    answered.set_result(answer)
+        except Exception as error:  # noqa: BLE001 - each way to a host has errors of its own
+            log.info("the channel to the host of the jobs was cut", reason=in_short(error))
+        finally:
+            self.is_cut = True
+            self._fail()
+
+    def _fail(self) -> None:
+        for answered in self._asked.values():
+            if not answered.done():
+                answered.set_exception(Cut("the channel was cut"))

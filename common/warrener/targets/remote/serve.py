@@ -1,0 +1,179 @@
+"""The program on the other host: it does what the worker asks of a target there, until the channel is cut.
+
+Its jobs go on then: runners and batch systems need neither this program nor the worker.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import sys
+from base64 import b64decode, b64encode
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from warrener.errors import Fenced, TaskFailed
+from warrener.target import JobFile, Postponed, Started
+from warrener.targets.batch.reach import Here
+from warrener.targets.batch.submitting import Patience
+from warrener.targets.batch.systems import BATCH_SYSTEMS
+from warrener.targets.batch.target import BatchTarget
+from warrener.targets.keepers import KeeperFolder
+from warrener.targets.local import LocalTarget
+from warrener.targets.record import RecordReader
+from warrener.targets.remote import run_files, wire
+
+_PAGE_CHARACTERS = 4 * 1024 * 1024
+_MOST_WAITING_BYTES = 1024 * 1024
+
+
+def main(said: dict[str, Any]) -> None:
+    """Serve on the standard streams. `said` tells the folder, and the batch system if there is one."""
+    answers = os.dup(1)
+    os.dup2(2, 1)  # the log of this program is no answer
+    root, patience = Path(said["root"]), Patience(**said["patience"])
+    keeper = KeeperFolder(root / "keepers" / said["worker"], said["orphan_after_s"])
+    target: LocalTarget | BatchTarget
+    if said["batch_system"]:
+        system = BATCH_SYSTEMS[said["batch_system"]](said["options"])
+        target = BatchTarget(root / "attempts", system, Here(said["env"]), patience, said["heeds_s"], keeper=keeper)
+    else:
+        target = LocalTarget(root / "attempts", keeper=keeper)
+    asyncio.run(_serve(_Served(target, keeper), answers))
+
+
+class _Served:
+    """The questions that are answered, by their names."""
+
+    def __init__(self, target: LocalTarget | BatchTarget, keeper: KeeperFolder) -> None:
+        self._target, self._keeper = target, keeper
+
+    async def hear(self, host: str) -> Any:
+        return await self._keeper.hear(host)
+
+    async def take(self, token: int) -> bool:
+        return await self._keeper.take(token)
+
+    async def act_as(self, token: int) -> None:
+        """Act for the worker that has taken this number by an earlier channel."""
+        self._keeper.token = token
+
+    async def tell(self, said: str) -> Any:
+        return await self._keeper.tell(said)
+
+    async def start(self, ref: list[Any], job: dict[str, Any], note: str) -> Any:
+        work = wire.read_job(job)
+        work = replace(work, env={**_surroundings(), **work.env})
+        begun = await self._target.start(wire.read_ref(ref), work, note=note)
+        return list(begun) if isinstance(begun, Postponed) else None
+
+    async def look(self, jobs: list[Any], within_s: float) -> Any:
+        asked = [Started(wire.read_ref(ref), "") for ref in jobs]
+        seen = await self._target.look(asked, within_s)
+        return [wire.written_state(seen[job.ref]) for job in asked]
+
+    async def end(self, ref: list[Any], reason: Any) -> None:
+        await self._target.end(Started(wire.read_ref(ref), ""), reason)
+
+    async def found(self, skip: int) -> Any:
+        """Return some of them, behind the first ones: their notes may be long."""
+        some, size = [], 0
+        for job in (await self._target.found())[skip:]:
+            some.append((job.ref, job.note))
+            size += len(job.note)
+            if size > _PAGE_CHARACTERS:
+                break
+        return some
+
+    async def forget(self, ref: list[Any]) -> None:
+        await self._target.forget(Started(wire.read_ref(ref), ""))
+        attempt = self._target.folder_of(wire.read_ref(ref))
+        await asyncio.to_thread(run_files.remove, attempt.parent.with_name("work") / attempt.name)
+
+    async def read(self, ref: list[Any], place: list[Any] | None, most: int) -> Any:
+        reader = self._reader(ref, place)
+        pieces = await asyncio.to_thread(reader.read, most)
+        return wire.written_pieces(list(pieces)), reader.place
+
+    async def skip(self, ref: list[Any], place: list[Any] | None, all_but: int) -> Any:
+        reader = self._reader(ref, place)
+        await asyncio.to_thread(reader.skip, all_but)
+        return reader.place
+
+    async def output(self, ref: list[Any], most: int) -> Any:
+        found = await asyncio.to_thread(self._reader(ref, None).output, most)
+        return None if found is None else found.decode("latin-1")
+
+    async def progress(self, ref: list[Any]) -> str:
+        return await asyncio.to_thread(self._reader(ref, None).progress)
+
+    async def fill(self, run: str, folder: str, files: list[Any]) -> Any:
+        await asyncio.to_thread(self._keeper.check)
+        return await asyncio.to_thread(run_files.fill, Path(run), Path(folder), [JobFile(*file) for file in files])
+
+    async def keep(self, run: str, folder: str, names: list[str]) -> Any:
+        await asyncio.to_thread(self._keeper.check)
+        return await asyncio.to_thread(run_files.keep, Path(run), Path(folder), names)
+
+    async def write(self, run: str, part: str, at: int, data: str) -> None:
+        await asyncio.to_thread(self._keeper.check)
+        await asyncio.to_thread(run_files.write, Path(run), part, at, b64decode(data))
+
+    async def finish(self, run: str, part: str, sha256: str) -> None:
+        await asyncio.to_thread(self._keeper.check)
+        await asyncio.to_thread(run_files.finish, Path(run), part, sha256)
+
+    async def fetch(self, folder: str, name: str, at: int, most: int) -> str:
+        return b64encode(await asyncio.to_thread(run_files.fetch, Path(folder), name, at, most)).decode()
+
+    async def try_out(self, folder: str) -> None:
+        await asyncio.to_thread(run_files.try_out, Path(folder))
+
+    def _reader(self, ref: list[Any], place: list[Any] | None) -> RecordReader:
+        reader = RecordReader(self._target.folder_of(wire.read_ref(ref)))
+        if place is not None:
+            reader.place = place
+        return reader
+
+
+def _surroundings() -> dict[str, str]:
+    """Return the variables of this host that a job sees."""
+    found = {name: os.environ[name] for name in ("PATH", "HOME", "LANG", "TMPDIR") if name in os.environ}
+    return {"PATH": os.defpath, "LANG": "C.UTF-8"} | found
+
+
+async def _serve(served: _Served, answers: int) -> None:
+    """Answer all questions at a time."""
+    loop = asyncio.get_running_loop()
+    asked = asyncio.StreamReader(limit=_MOST_WAITING_BYTES)
+    await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(asked), sys.stdin)
+    transport, protocol = await loop.connect_write_pipe(asyncio.streams.FlowControlMixin, os.fdopen(answers, "wb"))
+    writer = asyncio.StreamWriter(transport, protocol, None, loop)
+    working: set[asyncio.Task[None]] = set()
+    while True:
+        try:
+            (length,) = wire.LENGTH.unpack(await asked.readexactly(wire.LENGTH.size))
+            question = json.loads(await asked.readexactly(length))
+        except asyncio.IncompleteReadError:
+            break
+        answering = asyncio.create_task(_answer(getattr(served, question["do"]), question, writer))
+        working.add(answering)
+        answering.add_done_callback(working.discard)
+    for task in working:
+        task.cancel()
+
+
+async def _answer(act: Callable[..., Awaitable[Any]], question: dict[str, Any], writer: asyncio.StreamWriter) -> None:
+    try:
+        answer = {"is": await act(**question["with"])}
+    except TaskFailed as error:
+        answer = {"failed": [error.cause, str(error), error.blames_host]}
+    except Fenced as error:
+        answer = {"fenced": str(error)}
+    except Exception as error:  # noqa: BLE001 - told over there
+        answer = {"broke": f"{type(error).__name__}: {error}", "os_error": isinstance(error, OSError)}
+    writer.write(wire.frame({"id": question["id"], **answer}))
+    await writer.drain()

@@ -1,0 +1,241 @@
+"""A target on another host, as its worker sees it.
+
+Whatever it is asked may be asked again, so a cut channel costs only time. Its jobs have no lease: they go on while
+nobody reaches their host.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import secrets
+from base64 import b64decode, b64encode
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import PurePath
+from random import Random
+from typing import Any, Literal, TypeVar
+
+import structlog
+from pydantic import TypeAdapter
+
+from warrener.errors import Fenced, TaskFailed, Unavailable
+from warrener.ids import AttemptRef
+from warrener.patience import Pauses
+from warrener.target import (
+    CannotTell,
+    Ended,
+    Job,
+    JobFile,
+    Lost,
+    Piece,
+    Postponed,
+    Recorded,
+    Seen,
+    Started,
+    State,
+    Words,
+)
+from warrener.targets.remote import wire
+from warrener.targets.remote.channel import Channel
+
+log = structlog.get_logger(__name__)
+
+T = TypeVar("T")
+_STATES = {kind.__name__: TypeAdapter[State](kind) for kind in (Seen, Ended, Lost, CannotTell)}
+_FILES = TypeAdapter(list[JobFile])
+_PIECE_BYTES = 1024 * 1024
+_PIECES_AT_ONCE = 2
+"""On a slow line, more of them would hold up all other questions, and their worker would seem to be silent."""
+_AGAIN_S = 30.0
+_READ_WITHIN_S = 60.0
+"""How long a reader waits for a channel that is cut; then it finds nothing new."""
+_MOST_FOUND = 256 * 1024 * 1024
+"""Characters of all notes, each with `_OF_A_JOB` more."""
+_OF_A_JOB = 500
+_LONGEST_LINE = 4_000
+
+
+class _Nonsense(OSError):
+    """The host has answered what nobody understands."""
+
+
+@contextmanager
+def _understood() -> Iterator[None]:
+    """Read an answer; raises an OSError if it is none."""
+    try:
+        yield
+    except (ValueError, TypeError, KeyError, OverflowError) as error:
+        raise _Nonsense("the host of the jobs answers what nobody understands") from error
+
+
+class RemoteTarget:
+    """`connect` makes a channel that has begun, or raises Unavailable with the reason."""
+
+    def __init__(self, connect: Callable[[], Awaitable[Channel]], rng: Random) -> None:
+        self._connect, self._rng = connect, rng
+        self._channel: Channel | None = None
+        self._turn = asyncio.Lock()
+        self._with_secrets: dict[AttemptRef, dict[str, Any]] = {}
+        """The started jobs that have secrets, until they are forgotten: only a worker remembers those."""
+        self._token = 0
+        self._pieces = asyncio.Semaphore(_PIECES_AT_ONCE)
+
+    async def hear(self, host: str) -> Words:
+        answer = await self._ask("hear", host=host)
+        with _understood():
+            token, said, silent_s = answer
+            return Words(int(token), str(said), float(silent_s))
+
+    async def take(self, token: int) -> bool:
+        is_taken = bool(await self._ask("take", token=token))
+        self._token = token if is_taken else 0
+        return is_taken
+
+    async def tell(self, said: str) -> Sequence[str]:
+        answer = await self._ask("tell", said=said)
+        with _understood():
+            return [str(host) for host in answer]
+
+    async def start(self, ref: AttemptRef, job: Job, *, note: str) -> Started | Postponed:
+        try:
+            await self._connected()
+        except Unavailable as error:
+            return Postponed(str(error), _AGAIN_S)
+        said = {"ref": ref, "job": wire.written_job(job), "note": note}
+        postponed = await self._ask("start", **said)
+        if postponed is None and job.secrets:
+            self._with_secrets[ref] = said
+        return Started(ref, note) if postponed is None else Postponed(*postponed)
+
+    async def look(self, jobs: Collection[Started], within_s: float) -> Mapping[AttemptRef, State]:
+        try:
+            channel = await self._connected()
+            said = await channel.ask("look", jobs=[job.ref for job in jobs], within_s=within_s)
+            with _understood():
+                found = zip(jobs, said, strict=True)
+                return {job.ref: _STATES[kind].validate_python(one) for job, (kind, one) in found}
+        except (Unavailable, _Nonsense) as error:
+            why = str(error)
+            await asyncio.sleep(min(within_s, 1.0))
+            return {job.ref: CannotTell(why) for job in jobs}
+
+    def recorded(self, job: Started) -> Recorded:
+        return RemoteReader(self._ask, job.ref, asyncio.get_running_loop())
+
+    async def end(self, job: Started, reason: Literal["cancelled", "not yours"]) -> None:
+        await self._ask("end", ref=job.ref, reason=reason)
+
+    async def found(self) -> Sequence[Started]:
+        found: list[Started] = []
+        size = 0
+        while some := await self._ask("found", skip=len(found)):
+            with _understood():
+                found += [Started(wire.read_ref(ref), str(note)) for ref, note in some]
+                size += sum(_OF_A_JOB + len(note) for _, note in some)
+            if size > _MOST_FOUND:
+                raise OSError("the host of the jobs tells of more jobs than a worker can have")
+        return found
+
+    async def forget(self, job: Started) -> None:
+        self._with_secrets.pop(job.ref, None)
+        await self._ask("forget", ref=job.ref)
+
+    async def fill(self, run: PurePath, folder: PurePath, files: Sequence[JobFile]) -> Collection[str]:
+        missing = await self._change("fill", run=str(run), folder=str(folder), files=list(files))
+        with _understood():
+            return {digest for digest in missing if isinstance(digest, str)}
+
+    async def keep(self, run: PurePath, folder: PurePath, names: Sequence[str]) -> Sequence[JobFile]:
+        said = await self._change("keep", run=str(run), folder=str(folder), names=list(names))
+        with _understood():
+            return _FILES.validate_python(said)
+
+    async def put(self, run: PurePath, file: JobFile, source: int) -> None:
+        part = f".{secrets.token_hex(8)}.part"
+        for at in range(0, max(1, file.size_bytes), _PIECE_BYTES):
+            piece = await asyncio.to_thread(os.pread, source, _PIECE_BYTES, at)
+            async with self._pieces:
+                await self._change("write", run=str(run), part=part, at=at, data=b64encode(piece).decode())
+        await self._change("finish", run=str(run), part=part, sha256=file.sha256)
+
+    async def get(self, folder: PurePath, file: JobFile) -> AsyncIterator[bytes]:
+        at = 0
+        while at < file.size_bytes:
+            async with self._pieces:
+                said = await self._ask("fetch", folder=str(folder), name=file.name, at=at, most=_PIECE_BYTES)
+            if not (piece := b64decode(said)):
+                return  # it has become shorter, which is found out
+            at += len(piece)
+            yield piece
+
+    def close(self) -> None:
+        """Close the channel; the jobs go on."""
+        if self._channel is not None:
+            self._channel.close()
+
+    async def _change(self, do: str, **said: Any) -> Any:
+        """Ask for a change of files. If another worker keeps the jobs by now, this one hears of it soon, and ends."""
+        try:
+            return await self._ask(do, **said)
+        except Fenced:  # that is no failure of the job
+            return await asyncio.get_running_loop().create_future()
+
+    async def _ask(self, do: str, **said: Any) -> Any:
+        """Ask until there is an answer."""
+        pauses, told = Pauses(self._rng), set[str]()
+        while True:
+            try:
+                return await (await self._connected()).ask(do, **said)
+            except Unavailable as error:
+                if str(error) not in told:
+                    log.warning("the host of the jobs cannot be asked; trying on", asked=do, reason=str(error))
+                told.add(str(error))
+                await pauses.rest()
+
+    async def _connected(self) -> Channel:
+        async with self._turn:
+            if self._channel is None or self._channel.is_cut:
+                self._channel = await self._connect()
+                if self._token:
+                    await self._channel.ask("act_as", token=self._token)
+                for said in self._with_secrets.values():  # its program is new, and a job may ask it for them
+                    with suppress(TaskFailed, OSError):  # that job waits in vain, and says so
+                        await self._channel.ask("start", **said)
+            return self._channel
+
+
+class RemoteReader:
+    """Reads a job's output there; its methods are called in threads, and ask on the loop of the worker."""
+
+    def __init__(self, ask: Callable[..., Awaitable[Any]], ref: AttemptRef, loop: asyncio.AbstractEventLoop) -> None:
+        self._ask, self._ref, self._loop = ask, ref, loop
+        self._place: list[Any] | None = None
+
+    def read(self, most: int) -> Sequence[Piece]:
+        try:
+            pieces, place = self._asked("read", place=self._place, most=most)
+        except TimeoutError:
+            return []
+        self._place = place
+        return [
+            Piece("stderr" if stream == "stderr" else "stdout", b64decode(data)[:most], int(missing))
+            for stream, data, missing in pieces
+        ]
+
+    def skip(self, all_but: int) -> None:
+        self._place = self._asked("skip", place=self._place, all_but=all_but)
+
+    def output(self, most: int) -> bytes | None:
+        said: str | None = self._asked("output", most=most)
+        return None if said is None else said.encode("latin-1")
+
+    def progress(self) -> str:
+        return str(self._asked("progress"))[:_LONGEST_LINE]
+
+    def _asked(self, do: str, **said: Any) -> Any:
+        async def asking() -> Any:
+            async with asyncio.timeout(_READ_WITHIN_S):
+                return await self._ask(do, ref=self._ref, **said)
+
+        return asyncio.run_coroutine_threadsafe(asking(), self._loop).result()

@@ -1,0 +1,83 @@
+"""SSH hosts that answer what they like to a worker whose jobs run there."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import Callable
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+
+from jobs import Worker
+from warrener.errors import TaskFailed
+from warrener.files.site import Site
+from warrener.target import CannotTell, Started
+from warrener.targets.remote.target import RemoteTarget
+from warrener_services.job_submission.carried import Carried
+
+
+class Hostile:
+    """A channel to a host with these answers."""
+
+    is_cut = False
+
+    def __init__(self, **answers: Callable[[], Any]) -> None:
+        self._answers = answers
+
+    async def ask(self, do: str, **_: Any) -> Any:
+        await asyncio.sleep(0)
+        return self._answers[do]()
+
+
+def target(**answers: Callable[[], Any]) -> RemoteTarget:
+    async def connect() -> Any:
+        return Hostile(**answers)
+
+    return RemoteTarget(connect, Random())
+
+
+def file(name: str, kind: str = "file", mode: int = 0o777, link: str = "") -> list[Any]:
+    return [name, kind, mode, 0, "", link]
+
+
+async def fetch(worker: Worker, *files: list[Any]) -> None:
+    """Fetch the output `out` of a job from a host that offers these files."""
+    carried = Carried(target(keep=lambda: list(files), fetch=lambda: ""), worker.site, Site("there", Path("/there")))
+    await carried.fetch(worker.assignment(outputs=["out"]).order, ["out"])
+
+
+async def test_it_changes_no_file_of_its_worker_by_a_link(tmp_path: Path) -> None:
+    worker, key = Worker(tmp_path), tmp_path / "key"
+    key.touch(0o600)
+    with pytest.raises(TaskFailed, match="its outputs cannot be fetched"):
+        await fetch(worker, file("out", "link", link=str(key)), file("out", "folder"))
+    assert key.stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.parametrize("name", ["out/../../../x", "out/a\0b", "out/" + "a/" * 5_000 + "x"])
+async def test_it_makes_no_file_where_none_can_be(tmp_path: Path, name: str) -> None:
+    with pytest.raises(TaskFailed, match="its outputs cannot be fetched"):
+        await fetch(Worker(tmp_path), file(name))
+    assert not [path for path in tmp_path.rglob("*") if path.name in ("a", "x")]
+
+
+async def test_it_finds_no_jobs_without_end() -> None:
+    numbers = itertools.count()
+    found = target(found=lambda: [[["0123456789abcdef", next(numbers), 1], "x" * 1_000_000]])
+    with pytest.raises(OSError, match="more jobs"):
+        await found.found()
+
+
+@pytest.mark.parametrize("said", [None, 7, [], [["Ended"]], [["Ended", {"exit_code": "x"}]], [[[], {}]]])
+async def test_nonsense_is_no_end_of_a_job(tmp_path: Path, said: Any) -> None:
+    job = Started(Worker(tmp_path).assignment().ref, "")
+    assert isinstance((await target(look=lambda: said).look([job], 0))[job.ref], CannotTell)
+
+
+@pytest.mark.parametrize("said", [None, 7, ["x", "", 0], [1, ""]])
+async def test_nonsense_about_the_keeper_is_no_answer(said: Any) -> None:
+    with pytest.raises(OSError, match="nobody understands"):
+        await target(hear=lambda: said).hear("here")

@@ -1,0 +1,48 @@
+"""A private sshd for all tests of a process."""
+
+from __future__ import annotations
+
+import atexit
+import sys
+import tempfile
+from collections.abc import Mapping
+from functools import cache
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+
+from trials.servers.sshd import SshServer
+from warrener.ssh.hosts import SshHosts
+from warrener.targets.remote.by_ssh import by_ssh
+from warrener.targets.remote.target import RemoteTarget
+
+_opened: list[SshHosts] = []
+
+
+@cache
+def shared_sshd() -> SshServer:
+    """Start a server that ends with this process."""
+    if not Path("/usr/sbin/sshd").exists():
+        pytest.skip("an SSH server is not there; as root, run: scripts/setup cluster")
+    folder = Path(tempfile.mkdtemp(prefix="warrener-sshd-"))
+    folder.chmod(0o755)
+    server = SshServer(folder)
+    atexit.register(server.stop)
+    server.start()
+    return server
+
+
+def remote_target(client: Path, port: int, said: Mapping[str, Any]) -> RemoteTarget:
+    """Make a target on the SSH host at this port, as each life of its worker does."""
+    hosts = SshHosts(client)
+    _opened.append(hosts)
+    told = {"worker": "hpc", "orphan_after_s": None, "patience": {}, **said}
+    return RemoteTarget(by_ssh(hosts, ("127.0.0.1", port), sys.executable, told), Random())
+
+
+async def close_hosts() -> None:
+    """End the connections of all these targets."""
+    while _opened:
+        await _opened.pop().close()
