@@ -6,17 +6,18 @@ import hashlib
 import os
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from mailserver import Authority
+from ssh_servers import shared_sshd
 from warrener.errors import Cause, TaskFailed
 from warrener.files.site import Site
 from warrener.ids import RunId
-from warrener.transfer import Transfer
+from warrener.transfer import Folders, Source, Transfer
 from warrener.transfers import open_transfers
 from warrener.workflows.sections import SCHEMES
 from webserver import Page, WebServer
@@ -66,7 +67,18 @@ def pages_of(web: WebServer, scheme: str) -> Server:
     )
 
 
-SERVERS = {"file": files, "http": http, "https": https}
+@contextmanager
+def sftp(folder: Path) -> Iterator[Server]:
+    root, server = folder / "there", shared_sshd()
+    root.mkdir()
+    host = f"127.0.0.1:{server.port}"
+    yield Server(
+        lambda name: f"sftp://{host}{root}/{name}", lambda name, data: (root / name).write_bytes(data),
+        {"sftp": [f"{host}{root}"], "ssh_folder": server.client},
+    )  # fmt: skip
+
+
+SERVERS = {"file": files, "http": http, "https": https, "sftp": sftp}
 """A new scheme has its server here."""
 
 
@@ -204,3 +216,63 @@ async def test_a_file_is_delivered_whole_or_refused_as_workflows_are_told(place:
     there = await place.transfer.deliver(place.run / "result", place.url("result"))
     assert (there.size_bytes, there.sha256) == (len(DATA), DIGEST)
     await place.transfer.fetch(place.url("result"), place.run / "back", sha256=DIGEST)
+
+
+# ── sources and folders ─────────────────────────────────────────────────────────────────────────────────
+
+
+async def read(transfer: Transfer, url: str, begin: int = 0) -> bytes:
+    async with transfer.opened(url) as source:
+        skipped = begin if source.seeks else 0
+        return b"".join([piece async for piece in source.read(skipped)])[begin - skipped :]
+
+
+@pytest.mark.parametrize("begin", [0, 100_001])
+async def test_an_open_file_is_read_from_any_byte_on(place: Place, begin: int) -> None:
+    assert await read(place.transfer, place.holds("data", DATA), begin) == DATA[begin:]
+
+
+@pytest.fixture
+def folders(place: Place) -> Folders:
+    if not isinstance(place.transfer, Folders):
+        pytest.skip(f"{place.scheme} has single files only")
+    return place.transfer
+
+
+def source_of(data: bytes, sha256: str | None = None) -> Source:
+    async def pieces(begin: int) -> AsyncIterator[bytes]:
+        yield data[begin:]
+
+    return Source("data", pieces, len(data), changed_s=1_700_000_000, sha256=sha256)
+
+
+async def test_a_folder_lists_its_files_with_their_sizes_and_checksums(place: Place, folders: Folders) -> None:
+    for name, data in {"a.bin": DATA, "deep/b.txt": b"b"}.items():
+        await folders.store(source_of(data), place.url(f"set/{name}"))
+    listed = await folders.manifest(place.url("set/"))
+    assert {file.path: file.size_bytes for file in listed.files} == {"a.bin": len(DATA), "deep/b.txt": 1}
+    assert [file.path for file in (await folders.manifest(place.url("set/*.bin"))).files] == ["a.bin"]
+    assert list(await folders.sums(listed.folder, ["missing", "a.bin"])) == [None, DIGEST]
+
+
+async def test_a_file_with_another_checksum_is_not_stored(place: Place, folders: Folders) -> None:
+    url = place.holds("data", b"old")
+    with pytest.raises(TaskFailed):
+        await folders.store(source_of(b"other", DIGEST), url)
+    assert await read(place.transfer, url) == b"old"
+
+
+async def test_a_hidden_folder_takes_its_name_and_joins_the_files_there(place: Place, folders: Folders) -> None:
+    hidden, folder = place.url(".coming/"), place.url("set/")
+    assert not await folders.has(folder)
+    for name in ("first", "second"):
+        arrived = await folders.store(source_of(DATA), hidden + name, hidden=True)
+        await folders.settle(hidden, folder, [replace(arrived, path=name)])
+        assert await folders.has(folder)
+        assert not await folders.has(hidden)
+    assert sorted(file.path for file in (await folders.manifest(folder)).files) == ["first", "second"]
+
+
+async def test_a_folder_that_is_not_there_yet_has_the_room_of_its_disk(place: Place, folders: Folders) -> None:
+    free = await folders.free_bytes(place.url("not/there/"))
+    assert free is None or free > len(DATA)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import os
+import re
 from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path
@@ -418,7 +419,7 @@ async def test_a_stage_task_brings_in_and_out_and_says_what_arrived(site: Site, 
 @pytest.mark.parametrize(
     ("item", "said"),
     [
-        ({"from": "a", "to": "b"}, "exactly one"),
+        ({"from": "a", "to": "b"}, "needs a scheme"),
         ({"from": "file:a", "to": "../b"}, "run's folder"),
         ({"from": "ftp://host/a", "to": "b"}, "ftp:"),
         ({"form": "file:a", "to": "b"}, "form"),
@@ -441,6 +442,15 @@ async def test_the_first_failure_stops_the_other_items(site: Site, folder: Path,
     with pytest.raises(TaskFailed, match="no such file"):
         await performer.perform(assignment(site, items, []))
     assert not (site.run_folder(RUN) / "slow").exists()
+
+
+@pytest.mark.parametrize(("place", "to"), [("none/notes.txt", "notes.txt"), ("none/", "none/")])
+async def test_a_missing_file_is_named_with_the_folder_in_which_it_was_looked_for(
+    site: Site, folder: Path, place: str, to: str
+) -> None:
+    performer = StagePerformer(open_transfers(site, roots=(folder,)))
+    with pytest.raises(TaskFailed, match=re.escape(f"no such file ({folder / place})")):
+        await performer.perform(assignment(site, [{"from": f"file:{place}", "to": to}], []))
 
 
 async def test_a_cancelled_task_leaves_no_rest(site: Site, folder: Path, web: WebServer) -> None:

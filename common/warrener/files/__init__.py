@@ -6,4 +6,5 @@ folder.py         files that name one another, all below one folder
 descriptors.py    locks that no forked process keeps
 gzip_members.py  compressed files that may be damaged in part
 threads.py        blocking work with files, in a thread that is waited for
+trees.py          the files of jobs: found by names, described, copied
 """

@@ -8,6 +8,7 @@ It is read to a bound, and written under a name that nobody can foresee before i
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import errno
 import os
 import secrets
@@ -35,6 +36,12 @@ def entered(folder: Path | str, *, below: int | None = None) -> Iterator[int]:
         yield descriptor
     finally:
         os.close(descriptor)
+
+
+def sync_disk(folder: int) -> None:
+    """Let the disk of a folder write all that waits for that: once for many files. Raises OSError."""
+    if ctypes.CDLL(None, use_errno=True).syncfs(folder) != 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
 def open_regular(path: Path | str, *, folder: int | None = None) -> BinaryIO:

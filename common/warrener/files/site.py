@@ -4,8 +4,12 @@
 <root>/runs/<project>/<run>/        the same in other projects than `default`
 <root>/envs/<digest>/               environments, read-only once built
 <root>/attempts/<run>-<n>-<attempt>/ what a target keeps about a job that it runs; the job is not told of it
+<root>/batches/<batch>/             the attempts that were submitted to a batch system at once
+<root>/keepers/<worker>/            which of several workers with this name acts; jobs of batch systems look at it
 <root>/out/<run>-<n>-<attempt>/     where the job may leave its output
+<root>/work/<run>-<n>-<attempt>/    the own folder of a job that names its files
 <root>/printed/<run>-<n>-<attempt>  the whole of a long log, for a time
+<root>/inputs/<sha256>              files that were staged, for other runs that want the same ones
 <root>/removed/<run>                a run that may be retried lost its folder when the site was cleaned
 <root>/spool/<worker>/              reports that no receipt has answered yet
 """
@@ -38,6 +42,10 @@ class Site:
         return self.root / "out"
 
     @property
+    def work(self) -> Path:
+        return self.root / "work"
+
+    @property
     def removed(self) -> Path:
         return self.root / "removed"
 
@@ -51,6 +59,10 @@ class Site:
         )
 
     @property
+    def inputs(self) -> Path:
+        return self.root / "inputs"
+
+    @property
     def environments(self) -> Path:
         return self.root / "envs"
 
@@ -61,6 +73,10 @@ class Site:
     @property
     def attempts(self) -> Path:
         return self.root / "attempts"
+
+    @property
+    def keepers(self) -> Path:
+        return self.root / "keepers"
 
     def spool(self, worker: WorkerName) -> Path:
         return self.root / "spool" / worker

@@ -10,15 +10,27 @@ from warrener.transfer import Transfer
 from warrener.transfers.file import FileTransfer
 from warrener.transfers.http import HttpTransfer
 from warrener.transfers.roots import Roots
+from warrener.transfers.sftp.transfer import SftpTransfer
 
 
 def open_transfers(
-    site: Site, *, roots: Sequence[Path] = (), closed: Sequence[Path] = (), hosts: Sequence[str] = ()
+    site: Site,
+    *,
+    roots: Sequence[Path] = (),
+    closed: Sequence[Path] = (),
+    hosts: Sequence[str] = (),
+    sftp: Sequence[str] = (),
+    ssh_folder: Path = Path("/nonexistent"),
 ) -> Mapping[str, Transfer]:
     """Return every transfer of this worker by scheme.
 
-    `roots` is WARRENER_STAGE_ROOTS, `closed` are folders that no root opens, `hosts` is WARRENER_STAGE_HOSTS. Raises
-    InvalidSettings for a root that cannot be opened.
+    `roots` is WARRENER_STAGE_ROOTS, `closed` are folders that no root opens, `hosts` is WARRENER_STAGE_HOSTS, `sftp` is
+    WARRENER_STAGE_SFTP, and `ssh_folder` has the SSH files of this worker. Raises InvalidSettings for a root that
+    cannot be opened.
     """
-    transfers: tuple[Transfer, ...] = (FileTransfer(site, Roots.opened(roots, closed)), HttpTransfer(site, hosts))
+    transfers: tuple[Transfer, ...] = (
+        FileTransfer(site, Roots.opened(roots, closed)),
+        HttpTransfer(site, hosts),
+        SftpTransfer(site, sftp, ssh_folder),
+    )  # fmt: skip
     return {scheme: transfer for transfer in transfers for scheme in transfer.schemes}

@@ -11,21 +11,22 @@ characters.
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from urllib.parse import unquote
 
 from warrener.closing import Closing
 from warrener.errors import Cause, TaskFailed
 from warrener.files.site import Site
-from warrener.files.threads import held, in_thread
-from warrener.transfer import Transferred
-from warrener.transfers.arrival import PIECE_BYTES, failure, receive
-from warrener.transfers.paths import Beneath, below, open_source, within
+from warrener.transfer import Along, Transferred, unseen
+from warrener.transfers.arrival import receive
+from warrener.transfers.local import LocalFiles, opened
+from warrener.transfers.paths import Beneath, below, within
 from warrener.transfers.roots import Roots
 
 
-class FileTransfer(Closing):
+class FileTransfer(LocalFiles, Closing):
     """Copies between file systems that this worker can reach."""
 
     schemes: tuple[str, ...] = ("file",)
@@ -35,38 +36,29 @@ class FileTransfer(Closing):
         self._environments = site.environments
         self._roots = roots
 
-    async def fetch(self, source: str, destination: Path, *, sha256: str | None) -> Transferred:
+    async def fetch(self, source: str, destination: Path, *, sha256: str | None, along: Along = unseen) -> Transferred:
         to = in_run(self._runs, destination)
-        return await self._copy(self._source(source, self._runs / to.names[0]), source, to, sha256)
+        async with opened(self._source(source, self._runs / to.names[0]), source, to) as file:
+            return await receive(along(replace(file, sha256=sha256)), to)
 
     async def close(self) -> None:
         """Close nothing: each connection ends with its file."""
 
-    async def deliver(self, source: Path, destination: str) -> Transferred:
-        to = _find(destination, self._roots.writable, "write")
-        return await self._copy(in_run(self._runs, source), str(source), self._roots.check(to), None)
+    async def deliver(self, source: Path, destination: str, *, along: Along = unseen) -> Transferred:
+        to = self.find(destination, writing=True)
+        async with opened(in_run(self._runs, source), str(source), to) as file:
+            return await receive(along(file), to)
 
-    def _source(self, url: str, run: Path) -> Beneath:
+    def find(self, place: str, *, writing: bool = False) -> Beneath:
+        if writing:
+            return self._roots.check(_find(place, self._roots.writable, "write"))
+        return self._source(place)
+
+    def _source(self, url: str, *run: Path) -> Beneath:
         """Find a source: files of the roots, of the site's environments, and of the run itself."""
         path = _path_of(url)
-        own = within((self._environments, run), path) if path.startswith("/") else None
+        own = within((self._environments, *run), path) if path.startswith("/") else None
         return own or self._roots.check(_find(url, self._roots.readable, "read"))
-
-    async def _copy(self, source: Beneath, named: str, to: Beneath, sha256: str | None) -> Transferred:
-        try:
-            async with held(lambda: open_source(source), os.close) as file:
-                about = os.fstat(file)
-                return await receive(
-                    _pieces(file),
-                    named,
-                    to,
-                    size_bytes=about.st_size,
-                    stored_bytes=about.st_blocks * 512,
-                    sha256=sha256,
-                    mode=about.st_mode & 0o777 | 0o600,  # a script stays executable; its owner can replace it
-                )
-        except OSError as error:
-            raise failure(error, named, to) from error
 
 
 def _find(url: str, roots: Sequence[Path], what: str) -> Beneath:
@@ -88,11 +80,6 @@ def in_run(runs: Path, path: Path) -> Beneath:
     if file is None or len(file.names) < 2:  # noqa: PLR2004 - the run, and a file in it
         raise TaskFailed(Cause.REFUSED, f"{path} does not lie below the folder of a run in {runs}")
     return file
-
-
-async def _pieces(file: int) -> AsyncIterator[bytes]:
-    while piece := await in_thread(os.read, file, PIECE_BYTES):
-        yield piece
 
 
 def _path_of(url: str) -> str:

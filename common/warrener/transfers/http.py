@@ -12,7 +12,9 @@ import asyncio
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Iterable
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
@@ -21,7 +23,7 @@ import httpx
 from warrener.closing import Closing
 from warrener.errors import Cause, TaskFailed, in_short, plain_words
 from warrener.files.site import Site
-from warrener.transfer import Transferred
+from warrener.transfer import Along, Source, Transferred, unseen
 from warrener.transfers import addresses
 from warrener.transfers.arrival import receive
 from warrener.transfers.file import in_run
@@ -61,26 +63,25 @@ class HttpTransfer(Closing):
         self._piece_within_s = piece_within.total_seconds()
         self._resolve = resolve
 
-    async def fetch(self, source: str, destination: Path, *, sha256: str | None) -> Transferred:
+    async def fetch(self, source: str, destination: Path, *, sha256: str | None, along: Along = unseen) -> Transferred:
         to = in_run(self._runs, destination)
-        url = _parsed(source)
+        async with self.opened(source) as file:
+            return await receive(along(replace(file, sha256=sha256)), to)
+
+    @asynccontextmanager
+    async def opened(self, place: str) -> AsyncIterator[Source]:
+        url = _parsed(place)
         try:
             async with self._response(url) as response:
                 size_bytes = self._announced(response, url)
-                return await receive(
-                    self._pieces(response, url),
-                    shown(url),
-                    to,
-                    size_bytes=size_bytes,
-                    sha256=sha256,
-                )
+                yield Source(shown(url), partial(self._pieces, response, url), size_bytes, seeks=False)
         except httpx.HTTPError as error:
             raise self._failure(error, url) from error
 
     async def close(self) -> None:
         """Close nothing: each connection ends with its file."""
 
-    async def deliver(self, source: Path, destination: str) -> Transferred:
+    async def deliver(self, source: Path, destination: str, *, along: Along = unseen) -> Transferred:  # noqa: ARG002
         raise TaskFailed(
             Cause.REFUSED,
             f"cannot deliver {source} to {destination}: HTTP cannot write; deliver to a file: URL",
@@ -132,7 +133,7 @@ class HttpTransfer(Closing):
             raise self._too_large(url, size_bytes)
         return size_bytes
 
-    async def _pieces(self, response: httpx.Response, url: httpx.URL) -> AsyncIterator[bytes]:
+    async def _pieces(self, response: httpx.Response, url: httpx.URL, _start: int) -> AsyncIterator[bytes]:
         so_far_bytes = 0
         pieces = response.aiter_raw(_PIECE_BYTES)
         while piece := await self._in_time(anext(pieces, b""), url):

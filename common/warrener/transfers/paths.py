@@ -99,7 +99,7 @@ def open_source(file: Beneath) -> int:
         return descriptor
     os.close(descriptor)
     if stat.S_ISDIR(mode):
-        raise IsADirectoryError(errno.EISDIR, "it is a directory; stage its files, or an archive of it", str(file))
+        raise IsADirectoryError(errno.EISDIR, "it is a directory", str(file))
     raise TaskFailed(Cause.REFUSED, f"{file} is a pipe, a socket or a device, not a file")
 
 

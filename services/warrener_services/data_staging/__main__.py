@@ -8,6 +8,7 @@ from warrener.broker import Broker
 from warrener.runtime.serve import serve_program
 from warrener.settings import Settings
 from warrener.transfers import open_transfers
+from warrener.transfers.inputs import KeptInputs
 from warrener.worker.program import run_worker, site_of
 from warrener.worker.several import Several
 
@@ -16,10 +17,16 @@ from .performer import StagePerformer
 
 async def run(settings: Settings, broker: Broker | None = None, several: Several | None = None) -> None:
     """Run until cancelled; one of `several` kinds shares their slots."""
-    closed = (settings.state, settings.site_folder, settings.keys_folder, settings.secrets_folder)
-    transfers = open_transfers(site_of(settings), roots=settings.stage_roots, closed=closed, hosts=settings.stage_hosts)
+    closed = (
+        settings.state, settings.site_folder, settings.keys_folder, settings.secrets_folder, settings.ssh_folder,
+    )  # fmt: skip
+    transfers = open_transfers(
+        site_of(settings), roots=settings.stage_roots, closed=closed, hosts=settings.stage_hosts,
+        sftp=settings.stage_sftp, ssh_folder=settings.ssh_folder,
+    )  # fmt: skip
     try:
-        await run_worker(settings, broker, StagePerformer(transfers), several=several)
+        kept = None if settings.keep_inputs is None else KeptInputs(site_of(settings), settings.keep_inputs)
+        await run_worker(settings, broker, StagePerformer(transfers, kept), several=several)
     finally:
         for transfer in set(transfers.values()):
             await transfer.close()

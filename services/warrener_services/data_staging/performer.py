@@ -1,76 +1,125 @@
-"""Stage tasks: bring files into a run's folder, and results out of it."""
+"""Stage tasks: bring files into a run's folder, results out of it, and both from one host to another."""
 
 from __future__ import annotations
 
 import asyncio
 import json
+import os
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from warrener.errors import Cause, TaskFailed
 from warrener.kinds import MAX_OUTPUT_BYTES, Kind
 from warrener.performer import Assignment
-from warrener.transfer import Transfer, Transferred
+from warrener.transfer import Folders, Transfer, Transferred
+from warrener.transfers.folders import bring_folder
+from warrener.transfers.inputs import KeptInputs
+from warrener.transfers.local import RunFiles
+from warrener.transfers.manifests import joined
+from warrener.transfers.paths import open_source
 from warrener.values.json_text import Json
+from warrener.values.problems import printable
 from warrener.values.sizes import size_text
-from warrener.workflows.sections import StageItem, StageSection
+from warrener.workflows.reading.item_files import ReadSection, read_page
+from warrener.workflows.sections import StageItem, StageSection, has_scheme
+
+from .progress import StageProgress
 
 AT_ONCE = 4
 """How many items of one task travel at the same time."""
 
 
 class StagePerformer:
-    """Performs stage tasks with the transfers given, by the scheme of their URLs.
+    """Performs stage tasks with the transfers given, by the scheme of their URLs, and with the kept inputs of its site.
 
     Repeating is harmless: an arriving file replaces an older one in one step.
     """
 
     kind = Kind.STAGE
 
-    def __init__(self, transfers: Mapping[str, Transfer]) -> None:
-        self._transfers = transfers
+    def __init__(self, transfers: Mapping[str, Transfer], kept: KeptInputs | None = None) -> None:
+        self._transfers, self._kept = transfers, kept
 
     async def perform(self, assignment: Assignment) -> Json:
         assignment.remark = assignment.site.remark(assignment.order.run)
-        items = _checked(assignment)
         folder = assignment.site.run_folder(assignment.order.run, assignment.order.project)
-        arrived = await self._bring_all(items, folder, assignment)
-        return _output(items, arrived, folder)
+        run = RunFiles(assignment.site.runs, folder)
+        if "read" in assignment.order.body:
+            return await asyncio.to_thread(_page, assignment.section(ReadSection), run)
+        arrived = await self._bring_all(_checked(assignment), run, assignment)
+        return _output([file for files in arrived for file in files], folder)
 
     async def _bring_all(
-        self, items: Sequence[StageItem], folder: Path, assignment: Assignment
-    ) -> Sequence[Transferred]:
+        self, items: Sequence[StageItem], run: RunFiles, assignment: Assignment
+    ) -> Sequence[Sequence[Json]]:
         """Bring all items, several at once; the first failure stops the others and is raised."""
         turns = asyncio.Semaphore(AT_ONCE)
+        progress = StageProgress(assignment, len(items))
 
-        async def in_turn(item: StageItem) -> Transferred:
+        async def in_turn(item: StageItem) -> Sequence[Json]:
             async with turns:
-                arrived = await self._bring(item, folder)
-            assignment.log(
-                "stdout",
-                f"staged {_shown(item.source)} to {item.to}: {size_text(arrived.size_bytes)},"
-                f" sha256 {arrived.sha256}\n",
-            )
-            return arrived
+                arrived = await self._bring(item, run, progress)
+            assignment.log("stdout", f"staged {_shown(item.source)} to {item.to}: {_summary(item, arrived)}\n")
+            return [_described(item, file) for file in arrived]
 
         try:
             async with asyncio.TaskGroup() as group:
                 bringing = [group.create_task(in_turn(item)) for item in items]
         except BaseExceptionGroup as failures:
             raise failures.exceptions[0] from failures.exceptions[0].__cause__
+        progress.end()
         return [one.result() for one in bringing]
 
-    async def _bring(self, item: StageItem, folder: Path) -> Transferred:
-        remote = item.source if item.incoming else item.to
-        scheme = remote.partition(":")[0]
+    async def _bring(self, item: StageItem, run: RunFiles, progress: StageProgress) -> Sequence[Transferred]:
+        if item.is_folder:
+            start, end = (self._folders(place, run) for place in (item.source, item.to))
+            return await bring_folder(
+                start, item.source, end, item.to, owner=str(run.folder), expect=progress.expect, along=progress.along
+            )
+        if item.incoming:
+            there = await self._fetch(item, run.folder / item.to, progress)
+        elif has_scheme(item.source):
+            async with self._transfer(item.source).opened(item.source) as source:
+                known = replace(source, sha256=item.sha256)
+                there = await self._folders(item.to, run).store(progress.of_file(known), item.to)
+        else:
+            there = await self._transfer(item.to).deliver(run.folder / item.source, item.to, along=progress.of_file)
+        return [there]
+
+    async def _fetch(self, item: StageItem, to: Path, progress: StageProgress) -> Transferred:
+        transfer = self._transfer(item.source)
+        if self._kept is None or item.sha256 is None or item.source.startswith("file:"):
+            return await transfer.fetch(item.source, to, sha256=item.sha256, along=progress.of_file)
+        return await self._kept.fetch(transfer, item.source, to, sha256=item.sha256, along=progress.of_file)
+
+    def _transfer(self, url: str) -> Transfer:
+        scheme = url.partition(":")[0]
         transfer = self._transfers.get(scheme)
         if transfer is None:
             known = ", ".join(f"{name}:" for name in sorted(self._transfers))
             raise TaskFailed(Cause.REFUSED, f"this worker knows {known}, not {scheme}:")
-        if item.incoming:
-            return await transfer.fetch(item.source, folder / item.to, sha256=item.sha256)
-        return await transfer.deliver(folder / item.source, item.to)
+        return transfer
+
+    def _folders(self, place: str, run: RunFiles) -> Folders:
+        """Return the side of a transfer that a place belongs to."""
+        side = self._transfer(place) if has_scheme(place) else run
+        if not isinstance(side, Folders):
+            raise TaskFailed(Cause.REFUSED, f"cannot stage {_shown(place)}: its scheme only fetches single files")
+        return side
+
+
+def _page(order: ReadSection, run: RunFiles) -> Json:
+    """Read a page of the file that has the items of a map."""
+    try:
+        with os.fdopen(open_source(run.find(order.read)), "rb") as file:
+            return read_page(file, order.at, is_json=order.is_json).model_dump()
+    except OSError as error:
+        how = f"let the task of made_by leave this file in {run.folder}"
+        raise TaskFailed(Cause.ERROR, f"{printable(order.read)}: {error.strerror}; {how}") from error
+    except ValueError as error:
+        raise TaskFailed(Cause.ERROR, f"{printable(order.read)}: {error}") from error
 
 
 def _shown(place: str) -> str:
@@ -78,23 +127,31 @@ def _shown(place: str) -> str:
     return place.partition("?")[0] if place.startswith("http") else place
 
 
+def _summary(item: StageItem, arrived: Sequence[Transferred]) -> str:
+    size = size_text(sum(file.size_bytes for file in arrived))
+    return f"{len(arrived):,} files, {size}" if item.is_folder else f"{size}, sha256 {arrived[0].sha256}"
+
+
 def _checked(assignment: Assignment) -> Sequence[StageItem]:
     items = assignment.section(StageSection).items
     twice = [to for to, count in Counter(item.to for item in items).items() if count > 1]
     if twice:
-        raise TaskFailed(Cause.REFUSED, f"two files go to {twice[0]}: give each a name of its own")
+        raise TaskFailed(Cause.REFUSED, f"two items go to {twice[0]}: give each a name of its own")
     return items
 
 
-def _output(items: Sequence[StageItem], arrived: Sequence[Transferred], folder: Path) -> Json:
+def _described(item: StageItem, file: Transferred) -> Json:
+    place = joined(item.to, file.path) if item.is_folder else item.to
+    return {"path" if item.incoming else "url": place, "size_bytes": file.size_bytes, "sha256": file.sha256}
+
+
+def _output(arrived: Sequence[Json], folder: Path) -> Json:
     """Describe the arrived files; of very many, as many as an output holds, and the number of the rest."""
     files: list[Json] = []
     room_bytes = MAX_OUTPUT_BYTES - 8192
-    for item, there in zip(items, arrived, strict=True):
-        place = {"path": item.to} if item.incoming else {"url": item.to}
-        file = {**place, "size_bytes": there.size_bytes, "sha256": there.sha256}
+    for file in arrived:
         room_bytes -= len(json.dumps(file)) + 2
         if room_bytes < 0:
-            return {"files": files, "omitted": len(items) - len(files), "folder": str(folder)}
+            return {"files": files, "omitted": len(arrived) - len(files), "folder": str(folder)}
         files.append(file)
     return {"files": files, "folder": str(folder)}

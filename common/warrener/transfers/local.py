@@ -1,0 +1,185 @@
+"""Files and folders of this host: those of a run, and those that `file:` URLs name."""
+
+from __future__ import annotations
+
+import errno
+import hashlib
+import os
+import stat
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from itertools import islice
+from pathlib import Path
+from typing import Final, Protocol
+
+from warrener.errors import TaskFailed
+from warrener.files.regular import sync_disk
+from warrener.files.threads import held, in_thread
+from warrener.transfer import Manifest, Source, Transferred
+from warrener.transfers.arrival import PIECE_BYTES, failure, receive
+from warrener.transfers.manifests import Kind, Seen, folder_of, joined, listed
+from warrener.transfers.paths import Beneath, below, open_folder, open_source
+
+_KINDS: Final[Mapping[int, Kind]] = {stat.S_IFREG: "file", stat.S_IFDIR: "folder", stat.S_IFLNK: "link"}
+_IN_IT: Final = "_"
+"""Any name: a folder is found as that of a file in it."""
+
+
+class LocalFiles(Protocol):
+    """Files and folders of this host, as `warrener.transfer.Folders` wants them."""
+
+    is_far: bool = False
+
+    def find(self, place: str, *, writing: bool = False) -> Beneath:
+        """Find the file of a place; raises TaskFailed(REFUSED) if it is not open to staging."""
+        ...
+
+    @asynccontextmanager
+    async def opened(self, place: str) -> AsyncIterator[Source]:
+        async with opened(self.find(place), place) as source:
+            yield source
+
+    async def store(self, source: Source, place: str, *, hidden: bool = False) -> Transferred:
+        return await receive(source, self.find(place, writing=True), hidden=hidden)
+
+    async def manifest(self, place: str) -> Manifest:
+        folder = folder_of(place)
+        try:
+            return Manifest(folder, await listed(partial(self._look, folder), place))
+        except OSError as error:
+            raise failure(_at(error, self.find(folder + _IN_IT).path.parent), place, None) from error
+
+    async def sums(self, folder: str, paths: Sequence[str]) -> Sequence[str | None]:
+        return [await in_thread(sum_of, self.find(joined(folder, path))) for path in paths]
+
+    async def has(self, folder: str) -> bool:
+        return await in_thread(_has, self.find(folder + _IN_IT, writing=True))
+
+    async def free_bytes(self, folder: str) -> int | None:
+        return await in_thread(_free_bytes, self.find(folder + _IN_IT, writing=True))
+
+    async def settle(self, hidden: str, folder: str, files: Sequence[Transferred]) -> None:
+        there, to = (self.find(place + _IN_IT, writing=True) for place in (hidden, folder))
+        try:
+            await in_thread(_settle, there, to, [file.path for file in files])
+        except OSError as error:
+            raise failure(error, hidden, to) from error
+
+    async def _look(self, folder: str, path: str, most: int) -> Sequence[Seen]:
+        return await in_thread(_seen, self.find(joined(folder, path + _IN_IT)), most)
+
+
+class RunFiles(LocalFiles):
+    """The files of a run; their places are paths below its folder, which lies in `runs`."""
+
+    def __init__(self, runs: Path, folder: Path) -> None:
+        self.folder = folder
+        self._runs, self._run = runs, folder.relative_to(runs)  # a job may put a link in the place of its run's folder
+
+    def find(self, place: str, *, writing: bool = False) -> Beneath:  # noqa: ARG002 - a run may write all that it may read
+        return below(self._runs, f"{self._run}/{place}")
+
+
+@asynccontextmanager
+async def opened(file: Beneath, name: str, to: Beneath | None = None) -> AsyncIterator[Source]:
+    """Lend an open file; `name` and `to` are for people."""
+    try:
+        async with held(lambda: open_source(file), os.close) as descriptor:
+            about = os.fstat(descriptor)
+            yield Source(
+                name,
+                partial(_pieces, descriptor),
+                size_bytes=about.st_size,
+                stored_bytes=about.st_blocks * 512,
+                mode=about.st_mode & 0o777 | 0o600,  # a script stays executable; its owner can replace it
+                changed_s=int(about.st_mtime),
+            )
+    except OSError as error:
+        raise failure(_at(error, file.path), name, to) from error
+
+
+def _at(error: OSError, path: Path) -> OSError:
+    """Let an error that names a file name its whole path: a relative one may be looked for in another folder."""
+    if error.filename is not None:
+        error.filename = str(path)
+    return error
+
+
+async def _pieces(file: int, start: int) -> AsyncIterator[bytes]:
+    os.lseek(file, start, os.SEEK_SET)
+    while piece := await in_thread(os.read, file, PIECE_BYTES):
+        yield piece
+
+
+def _below(folder: Beneath, path: str) -> Beneath:
+    return Beneath(folder.root, (*folder.names[:-1], *path.split("/")))
+
+
+def _seen(folder: Beneath, most: int) -> list[Seen]:
+    with open_folder(folder) as descriptor, os.scandir(descriptor) as entries:
+        return [_described(entry) for entry in islice(entries, most)]
+
+
+def _described(entry: os.DirEntry[str]) -> Seen:
+    about = entry.stat(follow_symlinks=False)
+    return Seen(entry.name, _KINDS.get(stat.S_IFMT(about.st_mode), "other"), about.st_size, int(about.st_mtime))
+
+
+def sum_of(file: Beneath) -> str | None:
+    """Return the SHA-256 of a file; None if it cannot be read."""
+    digest = hashlib.sha256()
+    try:
+        descriptor = open_source(file)
+    except (OSError, TaskFailed):
+        return None
+    try:
+        while piece := os.read(descriptor, PIECE_BYTES):
+            digest.update(piece)
+    finally:
+        os.close(descriptor)
+    return digest.hexdigest()
+
+
+def _has(folder: Beneath) -> bool:
+    try:
+        with open_folder(folder):
+            return True
+    except FileNotFoundError:
+        return False
+
+
+def _free_bytes(folder: Beneath) -> int | None:
+    """Ask the disk of the folder, or of the first one above it that is there."""
+    for depth in range(len(folder.names) - 1, -1, -1):
+        with suppress(FileNotFoundError), open_folder(Beneath(folder.root, (*folder.names[:depth], _IN_IT))) as there:
+            room = os.fstatvfs(there)
+            return room.f_bavail * room.f_frsize
+    return None
+
+
+def _settle(hidden: Beneath, folder: Beneath, paths: Sequence[str]) -> None:
+    """Rename a folder as a whole if its name is free; else move its files, one by one."""
+    old, new = (Beneath(one.root, one.names[:-1]) for one in (hidden, folder))
+    with open_folder(hidden, create=True) as there:
+        sync_disk(there)
+    if new.names and old.names[:-1] == new.names[:-1]:
+        with open_folder(old) as above:
+            try:
+                os.rename(old.name, new.name, src_dir_fd=above, dst_dir_fd=above)
+            except OSError as error:
+                if error.errno not in (errno.ENOTEMPTY, errno.EEXIST):
+                    raise
+            else:
+                os.fsync(above)
+                return
+    folders = {""}
+    for path in paths:
+        source, to = _below(hidden, path), _below(folder, path)
+        with open_folder(source) as here, open_folder(to, create=True) as there:
+            os.rename(source.name, to.name, src_dir_fd=here, dst_dir_fd=there)
+        folders |= {"/".join(path.split("/")[:depth]) + "/" for depth in range(1, path.count("/") + 1)}
+    for inner in sorted(folders, key=len, reverse=True):
+        empty = Beneath(hidden.root, (*hidden.names[:-1], *filter(None, inner.split("/"))))
+        with suppress(OSError), open_folder(empty) as above:
+            os.rmdir(empty.name, dir_fd=above)
