@@ -57,6 +57,9 @@ class Assignment:
     log: Log = field(repr=False)
     """Takes the task's output, as it comes, until `perform` returns or raises."""
     stop: Literal["cancelled", "not yours"] | None = None
+    runs_since_s: float = float("-inf")
+    """The moment from which its timeout counts, on the loop's clock, if the work had to wait before; infinite while it
+    waits."""
     runs_on: Future[Any] | None = None
     """The thread that still runs although the attempt was stopped. It cannot be ended, and keeps its slots until its
     end."""
@@ -124,7 +127,12 @@ class Performer(Protocol):
 
 @runtime_checkable
 class Outliving(Protocol):
-    """A performer whose work can outlive the worker, as jobs do."""
+    """A performer whose work can outlive the worker, as jobs do.
+
+    `leased`: whether its work ends with its lease, even if the worker cannot end it. If not, no copy follows a silence.
+    """
+
+    leased: bool
 
     async def extended(self, assignment: Assignment) -> None:
         """Note that `assignment.lease_until_s` moved."""

@@ -81,7 +81,7 @@ def jobs(folder: Path) -> Iterator[Place]:
 
     def again() -> JobPerformer:
         target = LocalTarget(site.attempts)
-        return JobPerformer(target, secrets, site=site, worker=WorkerName("w"), surroundings={"PATH": "/usr/bin:/bin"})
+        return JobPerformer(target, secrets, site=site, worker=WorkerName("w"))
 
     def shell(script: str) -> Section:
         return {"argv": ["/bin/sh", "-c", script]}

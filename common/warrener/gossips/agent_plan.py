@@ -16,7 +16,7 @@ from typing import Any
 
 from warrener.errors import InvalidSettings
 from warrener.messages.keys import read_gossip_key
-from warrener.rules.tags import ASKS, SITE
+from warrener.rules.fleet.tags import ASKS, SITE
 from warrener.settings import Settings
 from warrener.settings.agent import AgentSettings
 

@@ -12,7 +12,14 @@ from itertools import islice
 from warrener.environments.uses import UNMARKED, unused, uses_folder
 from warrener.files.regular import append_regular, entered
 from warrener.files.site import Site
-from warrener.housekeeping.leftovers import Place, UsedEnvironment, environments_of, left_by_runs, run_folders
+from warrener.housekeeping.leftovers import (
+    Place,
+    UsedEnvironment,
+    environments_of,
+    inputs_of,
+    left_by_runs,
+    run_folders,
+)
 from warrener.housekeeping.removal import Measured, Step, empty_aside, measure, set_aside
 from warrener.housekeeping.retention import FoundFolders, Going, Retention
 from warrener.ids import RunId
@@ -75,7 +82,7 @@ class Cleaning:
             return []
         found = [self._left(run, places, ends, since_s) for run, places in left.items()]
         found += [self._environment(one, ends, since_s) for one in environments]
-        return [one for one in found if one is not None]
+        return [one for one in found if one is not None] + [self._input(name) for name in inputs_of(self._site)]
 
     def remove(self, going: Sequence[Going]) -> Cleaned:
         """Remove these folders, unless they are needed again by now; also finish the work of earlier cleanings."""
@@ -142,6 +149,12 @@ class Cleaning:
             "environment", name, self._measured(used.places).size_bytes, unneeded_s, retriable=bool(retriable)
         )
 
+    def _input(self, name: str) -> FoundFolders:
+        """Return a kept file. It is unneeded since its last use."""
+        self._places[name] = [(self._site.inputs, name)]
+        taken = self._measured(self._places[name])
+        return FoundFolders("input", name, taken.size_bytes, max(0.0, time.time() - taken.changed_s))
+
     def _measured(self, places: Sequence[Place]) -> Measured:
         taken = Measured()
         for folder, name in places:
@@ -152,6 +165,8 @@ class Cleaning:
 
     def _set_aside(self, found: FoundFolders, ends: Mapping[RunId, RunEnd]) -> bool:
         """Set a folder aside, unless it is needed again; raises OSError if it cannot go."""
+        if found.what == "input":
+            return self._vanish(found.name)
         if found.what == "environment":
             used = self._used[found.name]
             if any(self._lives(run, ends, found) for run in used.uses):
@@ -188,7 +203,9 @@ class Cleaning:
         return sum(set_aside(folder, place) for folder, place in self._places[name]) > 0
 
     def _empty(self, cleaned: Cleaned) -> None:
-        for folder in (*run_folders(self._site), self._site.environments, self._site.attempts, self._site.outputs):
+        site = self._site
+        folders = (site.environments, site.attempts, site.outputs, site.inputs, site.work)
+        for folder in (*run_folders(site), *folders):
             try:
                 left = empty_aside(folder, self._step)
             except OSError as error:

@@ -17,8 +17,9 @@ from warrener.ids import RunId, is_project_name
 
 _RUN: Final = re.compile(r"([0-9a-hjkmnp-tv-z]{16})")
 _PROJECT: Final = re.compile(r"([a-z0-9-]{1,64})")
-_ATTEMPT: Final = re.compile(r"([0-9a-hjkmnp-tv-z]{16})-\d{1,9}-\d{1,9}")
+_ATTEMPT: Final = re.compile(r"(?:lost-)?([0-9a-hjkmnp-tv-z]{16})-\d{1,9}-\d{1,9}")
 _ENVIRONMENT: Final = re.compile(r"([0-9a-f]{32})")
+_INPUT: Final = re.compile(r"([0-9a-f]{64}|\.[0-9a-f]{16}\.part)")
 
 Place = tuple[Path, str]
 """A folder, and a name in it."""
@@ -41,7 +42,8 @@ class UsedEnvironment:
 def left_by_runs(site: Site) -> dict[RunId, list[Place]]:
     """Return the places with folders of runs."""
     found: dict[RunId, list[Place]] = {}
-    folders = [(folder, _RUN) for folder in run_folders(site)] + [(site.attempts, _ATTEMPT), (site.outputs, _ATTEMPT)]
+    folders = [(folder, _RUN) for folder in run_folders(site)]
+    folders += [(folder, _ATTEMPT) for folder in (site.attempts, site.outputs, site.work)]
     for folder, pattern in folders:
         for run, name in _named(folder, pattern):
             found.setdefault(RunId(run), []).append((folder, name))
@@ -66,6 +68,11 @@ def _is_open(folder: Path) -> bool:
 def environments_of(site: Site) -> list[UsedEnvironment]:
     """Return the environments of a site."""
     return [_used(site.environments / name) for _, name in _named(site.environments, _ENVIRONMENT)]
+
+
+def inputs_of(site: Site) -> list[str]:
+    """Return the names of the files that are kept for other runs, and of those that did not arrive as a whole."""
+    return [name for _, name in _named(site.inputs, _INPUT)]
 
 
 def _used(folder: Path) -> UsedEnvironment:

@@ -16,9 +16,9 @@ _ENOUGH_BYTES: Final = 10 * 10**9
 
 @dataclass(frozen=True, slots=True)
 class FoundFolders:
-    """The folders of a run at a site, or an environment."""
+    """The folders of a run at a site, an environment, or a file that was kept for other runs."""
 
-    what: Literal["run", "environment"]
+    what: Literal["run", "environment", "input"]
     name: str
     size_bytes: int
     unneeded_s: float | None

@@ -11,7 +11,7 @@ from pydantic import BeforeValidator, Field
 
 from warrener.rules.retries import PositiveDuration
 from warrener.settings.common import CommonSettings
-from warrener.settings.texts import Listed, Name
+from warrener.settings.texts import Listed, Name, Size
 
 
 def _roots(value: object) -> object:
@@ -34,6 +34,12 @@ class SiteSettings(CommonSettings):
     """
     stage_hosts: Listed = ()
     """Hosts (`host` or `host:port`), separated by commas, with private addresses that staging may fetch from."""
+    stage_sftp: Listed = ()
+    """Folders on SSH hosts, separated by commas, that `sftp:` sources and destinations may lie in:
+    `data.example.org/archive`, or `ro:data.example.org/archive` for one that is only read. Default: none."""
+    ssh: Path | None = None
+    """The folder of this worker's SSH files, as OpenSSH writes them: `known_hosts`, `id_ed25519` or other keys, and
+    `config` if users or ports differ. Default `<state>/ssh`."""
     env_builder: Literal["auto", "uv", "pip"] = "auto"
     """The builder of environments; `auto`: uv if it is there, otherwise `python -m venv` and pip, which is slower."""
     secrets: Path | None = None
@@ -55,9 +61,20 @@ class SiteSettings(CommonSettings):
     them sooner. Longer: more disk; a run can be retried for as long.
     """
 
+    keep_inputs: Size | None = None
+    """The room at a site for files that came from elsewhere with a `sha256`, such as `50GB`.
+
+    Another run that wants the same file gets a copy, and nothing travels. Unset: none are kept. Larger: more disk.
+    It is read when a worker starts, because it belongs to the disk of one site.
+    """
+
     @property
     def site_folder(self) -> Path:
         return self.site_root or self.state / "site"
+
+    @property
+    def ssh_folder(self) -> Path:
+        return self.ssh or self.state / "ssh"
 
     @property
     def secrets_folder(self) -> Path:

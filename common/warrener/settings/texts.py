@@ -7,6 +7,7 @@ from typing import Annotated
 from pydantic import AfterValidator, BeforeValidator
 
 from warrener.ids import is_name
+from warrener.values.sizes import read_size
 
 
 def _listed(value: object) -> object:
@@ -20,6 +21,13 @@ def _checked(value: str) -> str:
         raise ValueError("a name has 1 to 64 of a-z, 0-9 and -, and begins and ends without -")
     return value
 
+
+def _sized(value: object) -> object:
+    return read_size(value) if isinstance(value, str) else value
+
+
+Size = Annotated[int, BeforeValidator(_sized)]
+"""A size such as `50GB`, in bytes."""
 
 Listed = Annotated[tuple[str, ...], BeforeValidator(_listed)]
 """Texts, separated by commas."""

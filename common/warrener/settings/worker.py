@@ -3,21 +3,45 @@
 from __future__ import annotations
 
 import os
+import re
+import shlex
+from datetime import timedelta
+from typing import Literal
 
-from pydantic import Field
+from pydantic import Field, field_validator
 
+from warrener.rules.retries import PositiveDuration
 from warrener.settings.common import CommonSettings
 from warrener.settings.texts import Listed, Name
+
+_FOLDER_ON_A_HOST = re.compile(r"ssh://[A-Za-z0-9._-]+(:[0-9]{1,5})?/(?!~)\S+")
 
 
 class WorkerSettings(CommonSettings):
     """Workers: their name, their slots, and how much of the host they leave to others."""
 
     worker: Name = ""
-    """This worker's name; default `<kind>-<host>`. Two live workers must not share one."""
+    """This worker's name; default `<kind>-<host>`. Two live workers must not share one, unless their jobs run on
+    another host or in a batch system: then one works, and the other one stands by."""
     slots: int = Field(default_factory=lambda: max(2, os.cpu_count() or 2), ge=1, le=100_000)
     """The slots of a worker: so many tasks run at a time. More: better use of idle waiting; too many: the host
     swaps."""
+    target: Name = ""
+    """The name of the target that this worker of jobs has: it takes the jobs that name it (`target: hpc`), and no
+    others. Default: those that name none."""
+    jobs_at: str = ""
+    """Where the jobs of this worker run, if not on its host: `ssh://hpc.example.org/scratch/warrener`, a host and a
+    folder there."""
+    jobs_python: str = "python3"
+    """The Python 3.11 or newer of that host, by its name or path."""
+    batch_system: Literal["", "slurm"] = ""
+    """The batch system that runs the jobs of this worker: `slurm`; default this host. Its `slots` say how many jobs may
+    wait or run there."""
+    batch_options: str = ""
+    """Further options of each submission there, as on a command line: `--partition=long --account=chemistry`."""
+    orphan_after: PositiveDuration | Literal["never"] = timedelta(days=7)
+    """How long jobs on another host or in a batch system go on while no worker looks after them; with `never`
+    they go on to their own end. Longer: they outlive longer failures; forgotten ones cost as much more."""
     software: Listed = (
         "apptainer", "docker", "gcc", "git", "mpirun", "nvidia-smi", "podman", "python3", "R", "sbatch", "ssh",
     )  # fmt: skip
@@ -28,8 +52,8 @@ class WorkerSettings(CommonSettings):
     honour_load: bool = True
     """Whether a worker keeps slots empty while its host is busy with other things, or short of memory."""
     load_from: float = Field(default=3.0, ge=0.5, le=1000)
-    """From how many runnable threads per core, besides its own tasks, a worker keeps slots empty. Smaller: kinder to
-    other programs there; too small: the worker yields to the broker and the database beside it."""
+    """From how many runnable threads per core, besides its own tasks, a worker keeps slots empty. Larger: other
+    programs there are slower. Too small: the worker yields to the broker and the database beside it."""
     load_full: float = Field(default=8.0, ge=0.5, le=1000)
     """At how many runnable threads per core, besides its own tasks, a worker begins no more tasks. Larger: more of the
     host is used, and all programs there are slower."""
@@ -43,3 +67,21 @@ class WorkerSettings(CommonSettings):
 
     Larger: less danger that the host runs out of memory; more slots stay empty.
     """
+
+    @field_validator("jobs_at")
+    @classmethod
+    def _is_a_folder_on_a_host(cls, text: str) -> str:
+        if text and not _FOLDER_ON_A_HOST.fullmatch(text):
+            raise ValueError(
+                "write ssh://HOST/FOLDER or ssh://HOST:PORT/FOLDER, with the whole path of the folder; the user's name"
+                " goes into the file `config` of WARRENER_SSH"
+            )
+        return text
+
+    @field_validator("batch_options")
+    @classmethod
+    def _is_a_command_line(cls, text: str) -> str:
+        words = shlex.split(text)  # a ValueError says what is wrong with it
+        if words and not words[0].startswith("-"):
+            raise ValueError(f"{words[0]!r} is no option: write them as on a command line, such as --partition=long")
+        return text

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
@@ -86,6 +87,8 @@ class Work:
     """The task that performs it now."""
     interrupted: bool = False
     """Its task was cancelled on purpose, for the assignment's reason to stop."""
+    timer: asyncio.TimerHandle | None = None
+    """What ends it when its timeout is over."""
     timed_out: bool = False
     ending: Ending | None = None
     over: bool = False

@@ -221,6 +221,7 @@ class Attempts:
         assert task is not None
         self._in_question.add(task)
         try:
+            await self._leases.provable()
             return await self._asking.ask(order)
         finally:
             self._in_question.discard(task)

@@ -6,9 +6,9 @@ import errno
 import json
 import traceback
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, replace
 from itertools import dropwhile
 from pathlib import Path
+from typing import NamedTuple
 
 from pydantic_core import from_json
 
@@ -17,6 +17,7 @@ from warrener.ids import AttemptRef
 from warrener.kinds import MAX_OUTPUT_BYTES
 from warrener.messages.reports import Outcome, Report
 from warrener.messages.usage import Progress, Used
+from warrener.values.bounds import LARGEST
 from warrener.values.json_text import Json
 
 MAX_MESSAGE = 16_000
@@ -43,8 +44,7 @@ _SENT_AS_EXIT: Mapping[Cause | None, dict[str, Json]] = {
 """Causes that schedulers of an earlier release cannot read, and what says them beside `exit`."""
 
 
-@dataclass(frozen=True, slots=True)
-class Ending:
+class Ending(NamedTuple):
     """The end of an attempt, before its report has a token."""
 
     outcome: Outcome
@@ -112,6 +112,8 @@ def _twins(output: object) -> str:
 def failed(cause: Cause, message: str, seconds: float, exit_code: int | None = None) -> Ending:
     """End as failed, with a sentence for people, cleaned and cut."""
     text = clean(message)[:MAX_MESSAGE]
+    if type(exit_code) is not int or abs(exit_code) > LARGEST:
+        exit_code = None  # no system has such a one
     return Ending(Outcome.FAILED, cause, text, None, exit_code, seconds, bytes=FIXED_BYTES + 6 * len(text))
 
 
@@ -120,8 +122,8 @@ def failed_by(error: BaseException, seconds: float) -> Ending:
     try:
         if isinstance(error, TaskFailed):
             ending = failed(error.cause, str(error) or f"failed: {error.cause}", seconds, error.exit_code)
-            return replace(ending, blames_host=error.blames_host or _is_the_hosts(error))
-        return replace(failed(Cause.ERROR, told(error), seconds), blames_host=_is_the_hosts(error))
+            return ending._replace(blames_host=error.blames_host or _is_the_hosts(error))
+        return failed(Cause.ERROR, told(error), seconds)._replace(blames_host=_is_the_hosts(error))
     except BaseException:  # noqa: BLE001 - an exception is somebody's own class, and what it does when asked is too
         return failed(Cause.ERROR, f"it raised {type(error).__name__}, which cannot be shown", seconds)
 
@@ -188,13 +190,13 @@ def cancelled(seconds: float, more: str = "") -> Ending:
 def with_exits(ending: Ending, exits: str) -> Ending:
     """Add how the parts of the attempt ended."""
     if ending.outcome is Outcome.SUCCEEDED:
-        return replace(ending, message=exits, bytes=ending.bytes + 6 * len(exits))
+        return ending._replace(message=exits, bytes=ending.bytes + 6 * len(exits))
     return remarked(ending, exits)
 
 
 def measured(ending: Ending, used: Used | None, progress: Progress | None) -> Ending:
     """Add what an attempt has used, and how far it came."""
-    return replace(ending, used=used, progress=progress, bytes=ending.bytes + _MEASURED_BYTES)
+    return ending._replace(used=used, progress=progress, bytes=ending.bytes + _MEASURED_BYTES)
 
 
 def remarked(ending: Ending, remark: str) -> Ending:
@@ -203,7 +205,7 @@ def remarked(ending: Ending, remark: str) -> Ending:
         return ending
     first, line_end, rest = ending.message.partition("\n")
     message = f"{first}; {remark}{line_end}{rest}"[:MAX_MESSAGE]
-    return replace(ending, message=message, bytes=FIXED_BYTES + 6 * len(message))
+    return ending._replace(message=message, bytes=FIXED_BYTES + 6 * len(message))
 
 
 def clean(text: str) -> str:

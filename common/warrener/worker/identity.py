@@ -29,6 +29,8 @@ class Identity:
     slots: int
     host: str
     member: str | None = None
+    outlives: bool = False
+    """Whether its jobs go on without it, and without a lease."""
 
     @property
     def lanes(self) -> list[str]:

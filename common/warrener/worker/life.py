@@ -14,6 +14,7 @@ from warrener.messages.heartbeats import Attributes
 from warrener.messages.keys import OrderVerifier
 from warrener.worker.host.load import LoadThresholds, Sample
 from warrener.worker.identity import Identity
+from warrener.worker.keeper import Keeper
 from warrener.worker.kept.spool import Kept
 from warrener.worker.post import Post
 
@@ -38,6 +39,8 @@ class World:
     attributes: Attributes = field(default_factory=Attributes)
     load: Callable[[], float] = lambda: 0.0
     look_at_host: Callable[[], Sample | None] = lambda: None
+    keeper: Keeper | None = None
+    """Holds the name of a worker that others could replace."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +63,7 @@ class Life:
 
     def __init__(self, who: Identity, world: World) -> None:
         self.who, self.clock, self.rng = who, world.clock, world.rng
-        self.post = Post(world.broker, world.rng)
+        self.post = Post(world.broker, world.rng, world.keeper.may_speak if world.keeper else lambda: True)
         self.stopping = asyncio.Event()
         """Set to end the worker as planned."""
         self._main: asyncio.Task[Any] | None = None

@@ -148,6 +148,10 @@ class OrderIntake:
                 raise InvalidMessage(
                     f"an order of kind {order.task_kind} came to {self._who.name}, a worker of kind {self._who.kind}"
                 )
+        if self._who.outlives:  # its schedulers know that, and place no copy
+            held = {"on_lost": "hold"}
+            some = [order.model_copy(update=held) if order.on_lost == "retry" else order for order in orders.orders]
+            return orders.model_copy(update={"orders": some})
         return orders
 
     def _is_direct(self, delivery: Delivery, orders: Orders) -> bool:

@@ -45,7 +45,7 @@ class Running:
         task = work.task = asyncio.current_task()
         assert task is not None
         cancelling = task.cancelling()
-        timer = self._start_timer(work)
+        self._start_timer(work)
         try:
             reason = work.assignment.stop
             if reason is not None and work.recovered:  # a running job must be joined before it can be ended
@@ -56,8 +56,7 @@ class Running:
                 work.ending = self._ending_of_stopped(work)
         finally:
             work.task = None
-            if timer is not None:
-                timer.cancel()
+            _stop_timer(work)
             if work.interrupted and task.uncancel() > cancelling:
                 raise asyncio.CancelledError
         if task.cancelling() > cancelling and not self._is_ending():
@@ -71,12 +70,10 @@ class Running:
         """
         if self._light is None:
             return False
-        timer: asyncio.TimerHandle | None = None
 
         def end(output: Any, error: BaseException | None) -> None:
             work.task = None
-            if timer is not None:
-                timer.cancel()
+            _stop_timer(work)
             if work.interrupted or not isinstance(error, asyncio.CancelledError) or not self._is_ending():
                 work.ending = self._judged(work, output, error)
                 _close(work)
@@ -85,7 +82,7 @@ class Running:
         work.task = self._light.begin(work.assignment, end)
         if work.task is None:
             return False
-        timer = self._start_timer(work)
+        self._start_timer(work)
         return True
 
     async def _outcome(self, work: Work) -> endings.Ending | None:
@@ -127,19 +124,28 @@ class Running:
             return endings.failed(Cause.TIMEOUT, sentence, _seconds(work))
         return endings.cancelled(_seconds(work), RUNS_ON if runs_on else "")
 
-    def _start_timer(self, work: Work) -> asyncio.TimerHandle | None:
+    def _start_timer(self, work: Work) -> None:
         limit_s = work.order.timeout_s
         if limit_s is None:
-            return None
+            return
         if self._performer.kind is Kind.JOB:
             # The runner keeps the exact time, from the job's own start.
             limit_s += _JOB_MARGIN_S + _after_s(work.order.body)
-        return asyncio.get_running_loop().call_later(limit_s, self._time_out, work)
+        work.timer = asyncio.get_running_loop().call_later(limit_s, self._time_out, work, limit_s)
 
-    def _time_out(self, work: Work) -> None:
-        if work.assignment.stop is None:
+    def _time_out(self, work: Work, limit_s: float) -> None:
+        loop = asyncio.get_running_loop()
+        left_s = work.assignment.runs_since_s + limit_s - loop.time()
+        if left_s > 0:
+            work.timer = loop.call_later(min(left_s, limit_s), self._time_out, work, limit_s)
+        elif work.assignment.stop is None:
             work.timed_out = True
             work.stop("cancelled")
+
+
+def _stop_timer(work: Work) -> None:
+    if work.timer is not None:
+        work.timer.cancel()
 
 
 def _after_s(body: Mapping[str, Json]) -> float:

@@ -25,10 +25,10 @@ log = structlog.get_logger("warrener.worker")
 
 
 class Post:
-    """Sends the messages of a worker."""
+    """Sends the messages of a worker. They go nowhere while another one may have its name."""
 
-    def __init__(self, broker: Broker, rng: Random) -> None:
-        self._broker = broker
+    def __init__(self, broker: Broker, rng: Random, may_speak: Callable[[], bool] = lambda: True) -> None:
+        self._broker, self._may_speak = broker, may_speak
         self._rng = rng
         self._away = False
         self._nowhere: set[str] = set()
@@ -87,6 +87,8 @@ class Post:
                 return result
 
     async def _publish(self, message: Message) -> bool:
+        if not self._may_speak():
+            return False
         try:
             await self._broker.publish(message)
         except Unroutable as error:

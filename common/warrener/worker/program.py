@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Coroutine, Sequence
+from contextlib import nullcontext
 from random import SystemRandom
 from typing import Any
 
@@ -22,7 +23,8 @@ from warrener.ids import WorkerName, new_boot_id
 from warrener.kinds import Kind
 from warrener.messages.heartbeats import Attributes
 from warrener.messages.keys import read_verifier
-from warrener.performer import Performer
+from warrener.performer import Outliving, Performer
+from warrener.runtime.serve import end_after
 from warrener.runtime.watched import watched
 from warrener.settings import Settings
 from warrener.settings.common import CommonSettings
@@ -36,6 +38,7 @@ from warrener.worker.host.housekeeper import Housekeeper
 from warrener.worker.host.load import LoadThresholds
 from warrener.worker.host.samples import look_at_host
 from warrener.worker.identity import Identity
+from warrener.worker.keeper import Keeper
 from warrener.worker.kept.one_life import one_life
 from warrener.worker.life import Manners, World
 from warrener.worker.service import WorkerService
@@ -65,32 +68,50 @@ async def run_worker(
     *,
     apps: Sequence[str] = (),
     several: Several | None = None,
+    keeper: Keeper | None = None,
 ) -> None:
     """Run a worker until cancelled, on the broker given or on that of the settings.
 
-    A worker of `several` shares their budget instead of the settings' slots.
+    A worker of `several` shares their budget instead of the settings' slots. One with a `keeper` stands by first while
+    another one has its name, and raises Fenced when another one takes it.
     """
+    if keeper is None:
+        await _run_worker(settings, broker, performer, apps, several, None)
+        return
+    async with keeper.held(lambda: end_after(settings.stop_timeout, str(performer.kind))):
+        await _run_worker(settings, broker, performer, apps, several, keeper)
+
+
+async def _run_worker(  # noqa: PLR0917 - as above
+    settings: Settings,
+    broker: Broker | None,
+    performer: Performer,
+    apps: Sequence[str],
+    several: Several | None,
+    keeper: Keeper | None,
+) -> None:
     name = worker_name(settings, performer.kind, apps)
     verifier = read_verifier(settings.keys_folder)
-    lane = lanes.of_kind(performer.kind, apps)[0]
+    lane = lanes.of_kind(performer.kind, apps if performer.kind is Kind.CALL else ())[0]
     slots, most_slots = several.slots(lane) if several else (settings.slots, settings.slots)
     site, clock, rng = site_of(settings), SystemClock(), SystemRandom()
     async with open_gossip(settings.gossip) as gossip, lent_or_own(broker, settings.broker, name=name) as connection:
         who = Identity(
             name, new_boot_id(clock.now(), rng), performer.kind, tuple(apps), site, slots, settings.host,
-            await _member(gossip),
+            await _member(gossip), outlives=isinstance(performer, Outliving) and not performer.leased,
         )  # fmt: skip
         world = World(
             connection, verifier, clock, rng, attributes=_attributes(settings, performer.kind), load=host_load,
-            look_at_host=look_at_host,
+            look_at_host=look_at_host, spool=keeper.spool(site.spool(name)) if keeper else None,
+            keeper=keeper,
         )  # fmt: skip
-        service = WorkerService(performer, who, world, _manners(settings, most_slots))
+        service = WorkerService(performer, who, world, _manners(settings, most_slots, is_elsewhere=who.outlives))
         beside_work = _begin_beside(settings, service, world, gossip)
         what = f"worker of {' '.join(apps) or performer.kind}"
         try:
             async with (
                 watched(settings, what, name, broker=connection, gossip=gossip),
-                one_life(site.spool(name), name),
+                one_life(site.spool(name), name) if keeper is None else nullcontext(),
             ):
                 if several is not None:
                     several.join(lane, service)
@@ -117,12 +138,13 @@ def _begin_beside(settings: Settings, service: WorkerService, world: World, goss
     return [asyncio.create_task(work) for work in works]
 
 
-def _manners(settings: Settings, most_slots: int) -> Manners:
+def _manners(settings: Settings, most_slots: int, *, is_elsewhere: bool = False) -> Manners:
+    """`is_elsewhere`: the work is on other hosts, so the load of this one does not count."""
     return Manners(
         lease_s=settings.lease.total_seconds(),
         grace_s=max(0.0, settings.stop_timeout.total_seconds() - LAST_WORDS_S),
         most_slots=most_slots,
-        thresholds=(lambda: _thresholds(live(settings))) if settings.honour_load else None,
+        thresholds=(lambda: _thresholds(live(settings))) if settings.honour_load and not is_elsewhere else None,
     )
 
 

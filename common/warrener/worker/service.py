@@ -10,12 +10,13 @@ import structlog
 
 from warrener.broker import Delivery, Queue
 from warrener.errors import InvalidMessage, InvalidSettings
+from warrener.ids import NO_ATTEMPT
 from warrener.kinds import Kind
 from warrener.messages import topology
 from warrener.messages.orders import Answers
 from warrener.messages.wire import decode
 from warrener.performer import Performer
-from warrener.rules.tags import WorkerTag
+from warrener.rules.fleet.tags import WorkerTag
 from warrener.runtime.listening import listen
 from warrener.worker.attempt import Work
 from warrener.worker.attempts import Attempts, Owners
@@ -62,6 +63,8 @@ class WorkerService:
         self._leases = Leases(life, performer, self._lives)
         told = Facts(self.slots, self._restraint, self._spooled.held, world.load, world.attributes)
         self.heartbeats = Heartbeats(life, self._leases, self._lives, told, manners.lease_s)
+        if world.keeper is not None:
+            self.heartbeats.beside = world.keeper.hosts_beside
         self._intake = OrderIntake(life, world.broker, world.verifier, self.slots, self.heartbeats.tell_lost)
         self._direct = DirectReports(life, self._printer, self._settled)
         owners = Owners(self._asking, self._leases, self._direct, self._spooled, self._printer)
@@ -206,6 +209,8 @@ class WorkerService:
         if not self.heartbeats.believes(answers):
             log.debug("ignored an answer that no scheduler can have sent")
             return
+        if answers.boot == self.who.boot and answers.proof is not None:
+            self._life.spawn(self._lives.prove(NO_ATTEMPT, answers.proof))
         if answers.boot == self.who.boot and answers.limit is not None:
             await self._restraint.heed(answers.limit)
         for receipt in answers.receipts:

@@ -1,7 +1,7 @@
 """A worker of several kinds: one budget of slots, which moves to the kind with the most work.
 
 To the schedulers each kind is a worker of its own, with its own name and queues. The kinds share a budget of slots.
-Schedulers tell their demand, and the rule of `warrener.rules.slot_shifts` divides the slots. A slot moves when it is
+Schedulers tell their demand, and `warrener.rules.fleet.slot_shifts` divides the slots. A slot moves when it is
 free, so no attempt is interrupted. Heartbeats stop offering a slot as soon as it is about to go.
 """
 
@@ -18,7 +18,7 @@ from warrener.broker import Broker, Delivery
 from warrener.errors import InvalidSettings
 from warrener.messages.hints import DEMAND_BELIEVED_S, Demand
 from warrener.messages.topology import control
-from warrener.rules.slot_shifts import Bounds, Want, divide, first_division, wrong_bounds
+from warrener.rules.fleet.slot_shifts import Bounds, Want, divide, first_division, wrong_bounds
 from warrener.runtime.listening import listen, read
 from warrener.worker.service import WorkerService
 

@@ -44,6 +44,8 @@ class Slots:
     @property
     def withheld(self) -> int:
         """How many slots are kept empty. Attempts in them go on, but no new one begins there."""
+        if self._limit is None and not self._by_load:
+            return 0  # asked several times for every call
         by_limit = 0 if self._limit is None else self.count - self._limit
         return max(min(self._by_load, self.count), by_limit, 0)
 

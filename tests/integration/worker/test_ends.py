@@ -7,6 +7,7 @@ from typing import Any
 
 from owner import SITE, Life, Scripted, an_owner, for_ever, granted, virtual
 from warrener.errors import Cause, TaskFailed
+from warrener.ids import AttemptRef
 from warrener.kinds import Kind
 from warrener.messages.reports import Outcome
 from warrener.performer import Assignment
@@ -98,3 +99,26 @@ async def test_whatever_a_performer_raises_is_a_report() -> None:
     assert "not JSON" in reports[2].message
     assert "70,002 bytes" in reports[3].message
     assert "timeout of 3 s" in reports[5].message
+
+
+@virtual
+async def test_an_attempt_whose_files_go_slowly_holds_up_no_other_report() -> None:
+    owner, performer = await an_owner(), Scripted()
+    gone, forget = asyncio.Event(), performer.forget
+
+    async def forget_slowly(ref: AttemptRef) -> None:
+        if ref.n == 0:
+            await gone.wait()
+        await forget(ref)
+
+    performer.forget = forget_slowly  # type: ignore[method-assign]
+    async with Life(owner, performer, SITE):
+        for n in range(2):
+            await granted(owner, n)
+            async with asyncio.timeout(1):  # before anything is sent again
+                report = await owner.report()
+            assert report.n == n
+            await owner.receive(report)
+            await asyncio.sleep(0.1)
+        gone.set()
+        await performer.until(lambda: len(performer.forgotten) == 2)

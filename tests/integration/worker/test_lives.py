@@ -116,7 +116,12 @@ async def test_an_order_in_question_goes_back_when_the_worker_stops() -> None:
     assert len(owner.queue("orders.job")) == 1
 
 
-@pytest.mark.parametrize("point", [name for name in crash.CRASH_POINTS if name.startswith("worker.")])
+_OF_JOBS = ("worker.filled", "worker.started", "worker.moved-output")
+
+
+@pytest.mark.parametrize(
+    "point", [name for name in crash.CRASH_POINTS if name.startswith("worker.") and name not in _OF_JOBS]
+)
 def test_a_worker_that_dies_anywhere_loses_no_finished_attempt(point: str) -> None:
     """Each attempt ends in one report of its grant, or its order is still there, or its lease will run out."""
 

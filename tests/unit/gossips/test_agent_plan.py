@@ -10,7 +10,7 @@ import msgpack
 from warrener.gossips.agent_plan import AgentPlan, configuration, plan_of, plan_to_ask
 from warrener.gossips.static import MAX_TAGS_BYTES
 from warrener.messages.keys import make_keys
-from warrener.rules.tags import ASKS, site_of
+from warrener.rules.fleet.tags import ASKS, site_of
 from warrener.settings import Settings
 
 

@@ -44,7 +44,8 @@ class Store:
 def site(tmp_path: Path) -> Site:
     site = Site("meadow", tmp_path)
     for run in (RUNNING, SUCCEEDED, FAILED, UNKNOWN):
-        for folder in (site.run_folder(run), site.attempts / f"{run}-0-1", site.outputs / f"{run}-0-1"):
+        of_attempt = [folder / f"{run}-0-1" for folder in (site.attempts, site.outputs, site.work)]
+        for folder in (site.run_folder(run), *of_attempt):
             folder.mkdir(parents=True)
             (folder / "result").write_text("7")
     (site.runs / "notes").mkdir()
@@ -79,7 +80,7 @@ def test_all_that_runs_left_goes_when_they_are_over(site: Site) -> None:
     assert {one.found.name for one in done.gone} == {SUCCEEDED, FAILED}
     assert done.trouble == []
     assert names(site.runs) == {RUNNING, UNKNOWN, "notes"}
-    assert names(site.attempts) == names(site.outputs) == {f"{RUNNING}-0-1", f"{UNKNOWN}-0-1"}
+    assert names(site.attempts) == names(site.outputs) == names(site.work) == {f"{RUNNING}-0-1", f"{UNKNOWN}-0-1"}
     assert "submit it anew" in site.remark(FAILED)
     assert site.remark(SUCCEEDED) == ""
 
@@ -229,3 +230,15 @@ def test_marks_of_uses_that_tell_nothing_go(site: Site) -> None:
     cleaning, _ = look(site, store)
     cleaning.remove([])
     assert names(folder.with_name(f".{OLD}.uses")) == {last, UNKNOWN, FAILED, RUNNING}
+
+
+def test_kept_inputs_go_by_their_last_use(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    site.inputs.mkdir()
+    for name in ("a" * 64, ".0123456789abcdef.part", "notes"):
+        (site.inputs / name).write_text("x")
+    later(monkeypatch, 2 * DAY)
+    for days, left in ((3, 3), (1, 1)):
+        cleaning, keeping = Cleaning(site, Store().ask), Retention(older_than_s=days * DAY)
+        cleaning.remove([one for one in what_goes(cleaning.look(keeping), keeping, 0) if one.found.what == "input"])
+        assert len(list(site.inputs.iterdir())) == left
+    assert (site.inputs / "notes").exists()

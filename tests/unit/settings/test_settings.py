@@ -64,6 +64,11 @@ def test_what_is_given_wins(monkeypatch: pytest.MonkeyPatch) -> None:
         ("LEASE", "soon"),
         ("ENV_BUILDER", "conda"),
         ("STATE", ""),
+        ("JOBS_AT", "hpc:/scratch"),
+        ("JOBS_AT", "ssh://ada@hpc/scratch"),
+        ("JOBS_AT", "ssh://hpc"),
+        ("JOBS_AT", "ssh://hpc/~/jobs"),
+        ("BATCH_OPTIONS", "partition=long"),
     ],
 )
 def test_a_wrong_value_names_its_variable(monkeypatch: pytest.MonkeyPatch, variable: str, value: str) -> None:

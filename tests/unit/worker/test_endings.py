@@ -134,3 +134,9 @@ def test_what_was_used_travels_with_the_ending() -> None:
     progress = Progress(share=1 / 3, words="\U0001f407" * 100, left_s=1 / 3)
     report = travelled(measured(succeeded(None, 1.0), used, progress))
     assert (report.used, report.progress) == (used, progress)
+
+
+@pytest.mark.parametrize(("code", "told"), [(-9, -9), (2**40, None), ("1", None)])
+def test_an_exit_code_that_cannot_be_is_left_out(code: Any, told: int | None) -> None:
+    report = travelled(failed_by(TaskFailed(Cause.EXIT, "it failed", exit_code=code), 1.0))
+    assert report.exit_code == told

@@ -8,6 +8,8 @@ from typing import Any
 
 import pytest
 
+from owner import in_virtual_time
+from warrener.errors import Cause
 from warrener.files.site import Site
 from warrener.ids import BootId
 from warrener.kinds import Kind
@@ -60,6 +62,25 @@ async def test_what_an_earlier_life_began_is_ended_even_if_it_is_stopped_before_
     await Running(performer).perform(work)
     assert (performer.begun, performer.ended_for) == (1, reason)
     assert (work.ending is None) == (reason == "not yours")
+
+
+def test_the_timeout_of_a_job_does_not_count_while_it_waits_at_its_target():
+    class Queue(Patient):
+        async def perform(self, assignment: Assignment) -> Any:
+            assignment.runs_since_s = float("inf")
+            await asyncio.sleep(100_000)
+            assignment.runs_since_s = asyncio.get_running_loop().time()
+            await super().perform(assignment)
+
+    async def perform() -> None:
+        work = a_work(recovered=False)
+        work.assignment.order = work.order.model_copy(update={"timeout_s": 10.0})
+        await Running(Queue()).perform(work)
+        assert work.ending is not None
+        assert work.ending.cause is Cause.TIMEOUT
+        assert 100_000 < asyncio.get_running_loop().time() - work.began_s < 100_100
+
+    in_virtual_time(perform)
 
 
 class Panic(BaseException):

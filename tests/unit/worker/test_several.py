@@ -15,7 +15,7 @@ from warrener.errors import InvalidSettings
 from warrener.kinds import Kind
 from warrener.messages.hints import DEMAND_BELIEVED_S, Demand, LaneDemand
 from warrener.messages.orders import Order
-from warrener.rules.slot_shifts import Bounds
+from warrener.rules.fleet.slot_shifts import Bounds
 from warrener.worker.several import Several
 from warrener.worker.slots import Slots
 

@@ -1,6 +1,6 @@
 """A worker's tag in the gossip pool, at the member beside the worker.
 
-`warrener.rules.tags` has the tag's form. Schedulers do not need tags: heartbeats say the same and more.
+`warrener.rules.fleet.tags` has the tag's form. Schedulers do not need tags: heartbeats say the same and more.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import structlog
 from warrener.errors import GossipUnavailable, Refused
 from warrener.gossip import Gossip
 from warrener.ids import WorkerName
-from warrener.rules.tags import WorkerTag, key_of, write
+from warrener.rules.fleet.tags import WorkerTag, key_of, write
 
 EVERY_S = 5.0
 """How often the tag may change; each change travels through the whole pool."""

@@ -7,6 +7,7 @@ tokens beside its spool, and a later life shows it. Only this worker, on this di
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import suppress
 
 import structlog
@@ -31,6 +32,8 @@ class Lives:
         self._earlier: list[EndedLife] = []
         self.in_hand = InHand()
         self._own: EndedLife | None = None
+        self.proved = asyncio.Event()
+        """Set once a later life could prove that this one is over."""
 
     @property
     def unproved(self) -> bool:
@@ -54,6 +57,7 @@ class Lives:
             await self._spool.keep_life(self._own)
         except OSError as error:  # a later life then waits for the leases of this one
             log.warning("the proof of this life cannot be kept", worker=self._who.name, error=str(error))
+        self.proved.set()
 
     async def leave(self) -> None:
         """Tell the next life that this one ended as planned."""

@@ -32,6 +32,9 @@ from warrener.worker.kept.in_hand import SIZE, Memory, open_notes
 _MOST_BYTES = 16 * 1024 * 1024
 """The largest file: a report, and the last text that its attempt printed."""
 
+_AT_ONCE = 4
+"""How many threads write: the file system puts syncs that wait together into one write of its journal."""
+
 log = structlog.get_logger("warrener.worker")
 
 
@@ -146,7 +149,12 @@ class FolderSpool:
         return await asyncio.get_running_loop().run_in_executor(self._executor, self._load)
 
     async def put(self, entries: Sequence[Spooled]) -> None:
-        await asyncio.get_running_loop().run_in_executor(self._executor, self._put, entries)
+        parts = [entries[first::_AT_ONCE] for first in range(min(_AT_ONCE, len(entries)))]
+        loop = asyncio.get_running_loop()
+        writing = [loop.run_in_executor(self._executor, self._put, part) for part in parts]
+        for done in await asyncio.gather(*writing, return_exceptions=True):
+            if isinstance(done, BaseException):
+                raise done
 
     async def drop(self, refs: Sequence[AttemptRef]) -> None:
         await asyncio.get_running_loop().run_in_executor(self._executor, self._drop, refs)

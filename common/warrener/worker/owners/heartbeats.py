@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
@@ -53,6 +53,8 @@ class Heartbeats:
         """The gossip member beside this worker, once it is known; it may change."""
         self.site_folder = ""
         """The id of the site's folder, once it is known."""
+        self.beside: Callable[[], Sequence[str]] = tuple
+        """Returns the hosts of workers with the same name that stand by."""
         self.state: Literal["up", "draining", "leaving"] = "up"
         self.knows_all = False
         """Whether every attempt of earlier lives was found. If so, all attempts that are not listed have stopped."""
@@ -137,7 +139,8 @@ class Heartbeats:
             limit=told.restraint.limit,
             state=self.state, attempts=attempts, ended=ended,
             digest=self.digest, attributes=told.attributes if describing else None,
-            lost=self._lost_lanes.told(), isolates=who.kind is Kind.CALL,
+            lost=self._lost_lanes.told(), isolates=who.kind is Kind.CALL, outlives=who.outlives,
+            unproved=who.outlives and self._lives.unproved, beside=list(self.beside()),
             folder=self.site_folder,
         )  # fmt: skip
         try:

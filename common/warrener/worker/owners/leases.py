@@ -45,6 +45,14 @@ class Leases:
         self.grown.set()
         self._changed.set()
 
+    async def provable(self) -> None:
+        """Wait until a later life could prove the end of this one, where no lease would tell it.
+
+        Else an attempt that is granted a moment before this worker dies would be held for ever.
+        """
+        if self._life.who.outlives:
+            await self._lives.proved.wait()
+
     def release(self, work: Work) -> None:
         if self.held.get(work.ref) is work:
             del self.held[work.ref]

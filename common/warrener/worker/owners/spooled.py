@@ -24,6 +24,8 @@ from warrener.worker.owners.log_sender import Printer
 
 _FIRST_S = 2.0
 _LONGEST_S = 60.0
+_FORGOTTEN_AT_ONCE = 16
+"""How many attempts lose their files at a time: each waits for a disk, and sometimes for another host."""
 
 log = structlog.get_logger("warrener.worker")
 
@@ -47,6 +49,9 @@ class SpooledReports:
         self._entries: dict[AttemptRef, _Entry] = {}
         self._unwritten: list[_Entry] = []
         self._received: list[AttemptRef] = []
+        self._forgotten: set[AttemptRef] = set()
+        """The attempts whose files are on their way out."""
+        self._forgetting = asyncio.Semaphore(_FORGOTTEN_AT_ONCE)
         self._to_keep = asyncio.Event()
         self._to_send = asyncio.Event()
         self._calm = asyncio.Event()
@@ -92,8 +97,16 @@ class SpooledReports:
         self._to_send.set()
 
     async def drain(self) -> None:
-        """Wait until every report is in the spool and was handed to the broker once, or has its receipt."""
-        while self._unwritten or self._received or any(entry.tries == 0 for entry in self._entries.values()):
+        """Wait until every report is in the spool and was handed to the broker once, or has its receipt.
+
+        The files of those with a receipt are gone then, too.
+        """
+        while (
+            self._unwritten
+            or self._received
+            or self._forgotten
+            or any(entry.tries == 0 for entry in self._entries.values())
+        ):
             self._calm.clear()
             await self._calm.wait()
 
@@ -101,12 +114,15 @@ class SpooledReports:
 
     async def keep(self) -> None:
         """Write new reports and drop those with a receipt, for ever; entries that wait together share the syncs."""
-        while True:
-            self._calm.set()
-            await self._to_keep.wait()
-            self._to_keep.clear()
-            await self._write_new()
-            await self._drop_received()
+        async with asyncio.TaskGroup() as forgetting:
+            while True:
+                self._calm.set()
+                await self._to_keep.wait()
+                self._to_keep.clear()
+                await self._write_new()
+                for ref in await self._drop_received():
+                    self._forgotten.add(ref)
+                    forgetting.create_task(self._forget(ref))
 
     async def _write_new(self) -> None:
         fresh = list(self._unwritten)
@@ -123,17 +139,23 @@ class SpooledReports:
             entry.due_s = asyncio.get_running_loop().time()
         self._to_send.set()
 
-    async def _drop_received(self) -> None:
+    async def _drop_received(self) -> Sequence[AttemptRef]:
         done, self._received = self._received, []
         if not done:
-            return
+            return done
         try:
             await self._spool.drop(done)
         except OSError as error:
             log.error("cannot remove from the spool; these reports will be sent again", error=str(error))
         crash_point("worker.unspooled")
-        for ref in done:
+        return done
+
+    async def _forget(self, ref: AttemptRef) -> None:
+        """Remove the files of an attempt. It may have left millions, and no other report waits for that."""
+        async with self._forgetting:
             await forget(self._performer, ref)
+        self._forgotten.discard(ref)
+        self._calm.set()
 
     # ── sending ──────────────────────────────────────────────────────────────────────────────────────────────────
 

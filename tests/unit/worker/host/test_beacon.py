@@ -14,8 +14,8 @@ from warrener.gossip import Member, Status
 from warrener.gossips.static import StaticGossip
 from warrener.ids import WorkerName
 from warrener.kinds import Kind
-from warrener.rules import tags
-from warrener.rules.tags import WorkerTag
+from warrener.rules.fleet import tags
+from warrener.rules.fleet.tags import WorkerTag
 from warrener.worker.host.beacon import Beacon
 
 TAG = WorkerTag(Kind.JOB, "up", "b1", 3, 4, site="local", load=0.5, digest="abcdefgh")
