@@ -87,10 +87,10 @@ def text_of(path: Path) -> str:
     return path.read_text() if path.exists() else ""
 
 
-def printed(target: Target, started: Started) -> dict[str, str]:
+async def printed(target: Target, started: Started) -> dict[str, str]:
     """Return what a job printed: each stream, and `both` in their common order."""
     record, text = target.recorded(started), {"stdout": "", "stderr": "", "both": ""}
-    while pieces := record.read(100_000):
+    while pieces := await asyncio.to_thread(record.read, 100_000):
         for stream, data, missing in pieces:
             said = (f"[{missing}]" if missing else "") + data.decode("latin-1")
             text[stream] += said
@@ -98,8 +98,8 @@ def printed(target: Target, started: Started) -> dict[str, str]:
     return text
 
 
-def has_said(target: Target, started: Started, text: str) -> bool:
-    return text in printed(target, started)["stdout"]
+async def has_said(target: Target, started: Started, text: str) -> bool:
+    return text in (await printed(target, started))["stdout"]
 
 
 async def has_printed(target: Target, started: Started, text: str) -> None:
@@ -128,3 +128,9 @@ def carrying(mark: str) -> list[int]:
 
 def runner_of(target: LocalTarget, started: Started) -> int:
     return int((target.folder_of(started.ref) / "runner").read_text().split()[0])
+
+
+def command_of(folder: Path) -> int:
+    """Return the process of a job's command, by the attempt's folder; 0 before its runner has started it."""
+    runner = text_of(folder / "runner").partition(" ")[0]
+    return int((text_of(Path(f"/proc/{runner}/task/{runner}/children")) or "0").split()[0])

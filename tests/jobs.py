@@ -13,6 +13,7 @@ from warrener.ids import AttemptRef, BootId, WorkerName
 from warrener.kinds import Kind
 from warrener.messages.orders import Order
 from warrener.performer import Assignment
+from warrener.target import Target
 from warrener.targets.local import LocalTarget
 from warrener_services.job_submission.performer import JobPerformer
 
@@ -20,16 +21,14 @@ from warrener_services.job_submission.performer import JobPerformer
 class Worker:
     """What a worker of jobs has, and how it hands out work; `again` is its next life."""
 
-    def __init__(self, folder: Path, name: str = "job-here") -> None:
+    def __init__(self, folder: Path, name: str = "job-here", target: Target | None = None) -> None:
         self.folder = folder
         self.name = name
         self.site = Site("local", folder / "site")
         self.secrets = folder / "secrets"
         self.secrets.mkdir(exist_ok=True)
-        self.target = LocalTarget(self.site.attempts)
-        self.performer = JobPerformer(
-            self.target, self.secrets, site=self.site, worker=WorkerName(name), surroundings={"PATH": "/usr/bin:/bin"}
-        )
+        self.target = target or LocalTarget(self.site.attempts)
+        self.performer = JobPerformer(self.target, self.secrets, site=self.site, worker=WorkerName(name))
         self.said = {"stdout": "", "stderr": ""}
 
     def again(self, name: str | None = None) -> Worker:

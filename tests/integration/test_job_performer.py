@@ -8,11 +8,13 @@ import json
 import sys
 import time
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 
 import pytest
 from structlog.testing import capture_logs
 
+from attempts import command_of
 from jobs import Worker
 from waiting import until
 from warrener.errors import Cause, TaskFailed
@@ -148,7 +150,7 @@ async def test_an_extension_reaches_the_runner(worker):
     assignment = worker.assignment(WAIT_FOR_GO, lease_s=1.0)
     performing = asyncio.create_task(worker.performer.perform(assignment))
     folder = worker.site.attempts / assignment.ref.file_name
-    await until((folder / "command").exists)
+    await until(lambda: command_of(folder))
     first = assignment.lease_until_s
     assignment.lease_until_s += 60
     await worker.performer.extended(assignment)
@@ -196,7 +198,7 @@ class TestCancelled:
         assignment = worker.assignment("setsid sleep 300 & sleep 300")
         folder = worker.site.attempts / assignment.ref.file_name
         performing = asyncio.create_task(worker.performer.perform(assignment))
-        await until((folder / "command").exists)
+        await until(lambda: command_of(folder))
         assignment.stop = reason
         performing.cancel()
         with pytest.raises(asyncio.CancelledError):
@@ -270,7 +272,7 @@ class TestRecovered:
     async def left_by(self, worker, script, **body):
         assignment = worker.assignment(script, **body)
         performing = asyncio.create_task(worker.performer.perform(assignment))
-        await until((worker.site.attempts / assignment.ref.file_name / "command").exists)
+        await until(lambda: command_of(worker.site.attempts / assignment.ref.file_name))
         performing.cancel()
         await asyncio.wait({performing})
 
@@ -296,10 +298,11 @@ class TestRecovered:
             assignment = worker.assignment("sleep 60", attempt=attempt)
             performing = asyncio.create_task(worker.performer.perform(assignment))
             folder = worker.site.attempts / assignment.ref.file_name
-            await until((folder / "command").exists)
+            await until(partial(command_of, folder))
             performing.cancel()
             await asyncio.wait({performing})
-            (folder / "note").write_bytes(damage((folder / "note").read_bytes()))
+            spec, begins, note = (folder / "spec").read_bytes().rpartition(b"\0note=")
+            (folder / "spec").write_bytes(spec + begins + damage(note))
         next_life = worker.again()
         [left] = await next_life.performer.recover()
         assert left.ref.attempt == 1
@@ -349,7 +352,7 @@ class TestRecovered:
         assert not folder.exists()
 
     async def test_another_worker_of_the_site_leaves_it_alone(self, worker):
-        await self.left_by(worker, "true")
+        await self.left_by(worker, "sleep 3")
         assert await worker.again("job-there").performer.recover() == []
 
     async def test_a_job_that_cannot_be_joined_is_stopped(self, worker):
@@ -412,7 +415,7 @@ class TestAFullDisk:
         assignment = worker.assignment("sleep 300")
         folder = worker.site.attempts / assignment.ref.file_name
         performing = asyncio.create_task(worker.performer.perform(assignment))
-        await until((folder / "command").exists)
+        await until(lambda: command_of(folder))
         full()
         assignment.stop = "cancelled"
         performing.cancel()
@@ -432,7 +435,7 @@ class TestAFullDisk:
         assignment = worker.assignment("sleep 300")
         folder = worker.site.attempts / assignment.ref.file_name
         performing = asyncio.create_task(worker.performer.perform(assignment))
-        await until((folder / "command").exists)
+        await until(lambda: command_of(folder))
 
         def broken(*_):
             raise OSError(errno.EMFILE, "Too many open files")
@@ -441,3 +444,34 @@ class TestAFullDisk:
         with pytest.raises(OSError, match="Too many open files"):
             await performing
         assert worker.processes_of(assignment.ref) == []
+
+
+MODULES = """module() { if [[ $2 = plot* ]]; then export LOADEDMODULES=plot/2 PLOT=1; else echo "no $2" >&2; fi; }"""
+"""Like some sites' own, it succeeds in any case."""
+
+
+async def test_a_job_and_its_parts_run_with_the_modules_of_their_program(worker):
+    setup = {"init": [MODULES], "modules": ["plot"]}
+    parts = {name: {"argv": ["printenv", "PLOT"]} for name in ("before", "after")}
+    argv = ["printf", "%s\n", "$(id)", "a b"]
+    await worker.performer.perform(worker.assignment(argv=argv, setup=setup, **parts))
+    assert worker.said["stdout"] == "1\n$(id)\na b\n1\n"
+
+
+async def test_a_module_that_does_not_load_fails_the_job_with_its_name(worker):
+    setup = {"init": [MODULES], "modules": ["plot/2", "gromacs/2024"]}
+    failed = await worker.failure(worker.assignment("echo it runs", setup=setup))
+    assert failed.cause is Cause.ERROR
+    assert str(failed) == "the module gromacs/2024 cannot be loaded on this host\nno gromacs/2024"
+    assert worker.said["stdout"] == ""
+
+
+async def test_a_host_without_modules_says_which_one_is_missing(worker):
+    failed = await worker.failure(worker.assignment("echo it runs", setup={"modules": ["gromacs/2024"]}))
+    assert str(failed).startswith("the module gromacs/2024 cannot be loaded on this host")
+
+
+async def test_this_host_has_no_partition_to_choose(worker):
+    failed = await worker.failure(worker.assignment("true", options={"partition": "gpu"}))
+    assert failed.cause is Cause.REFUSED
+    assert str(failed) == "it chooses a partition, and its worker has no batch system; remove `options`"

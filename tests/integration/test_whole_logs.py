@@ -38,9 +38,7 @@ async def test_it_is_there_while_the_job_runs_and_after_its_receipt(tmp_path: Pa
     owner = Owner()
     await owner.listen()
     site = Site("s1", tmp_path)
-    performer = JobPerformer(
-        LocalTarget(site.attempts), tmp_path, site=site, worker=WorkerName("w1"), surroundings={"PATH": "/usr/bin:/bin"}
-    )
+    performer = JobPerformer(LocalTarget(site.attempts), tmp_path, site=site, worker=WorkerName("w1"))
     clock = SharedClock(SystemClock(), None)  # type: ignore[arg-type]
     gateway = Gateway(None, MemoryBroker(owner.broker.node), clock, Random(2), "gateway-1")  # type: ignore[arg-type]
     async with asyncio.timeout(100), Life(owner, performer, site, clock=SystemClock()):

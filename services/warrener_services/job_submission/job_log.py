@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
 import threading
-from collections import deque
 from typing import Final, Literal
 
 from warrener.performer import Assignment
@@ -24,7 +22,7 @@ Text = tuple[Literal["stdout", "stderr"], str, int]
 class JobLog:
     """Hands a job's output on to the assignment's log, without secrets, and keeps the end of stderr.
 
-    The record is read in threads: it lies on a disk that may hang, and the job may have damaged it.
+    Read it in threads: the record lies on a disk that may hang, and the job may have damaged it.
     """
 
     def __init__(self, recorded: Recorded, assignment: Assignment, redaction: Redaction) -> None:
@@ -33,7 +31,7 @@ class JobLog:
         self._texts = {"stdout": RedactedText(redaction), "stderr": RedactedText(redaction)}
         self._left = FIRST_BYTES
         self._reading = threading.Lock()
-        self._read: deque[Text] = deque()
+        self._read: list[Text] = []
         self._last = ""
 
     @property
@@ -46,16 +44,12 @@ class JobLog:
         """Whether it is more than the store keeps."""
         return self._left <= 0
 
-    async def look(self) -> None:
-        """Take new text, within bounds."""
-        if self._left > 0:
-            await asyncio.to_thread(self._take, min(self._left, LOOK_BYTES))
-        self._hand_on()
-
-    async def finish(self) -> None:
-        """Take the rest once the job has ended; of much text, the newest part."""
-        await asyncio.to_thread(self._take_rest)
-        self._hand_on()
+    def read(self, *, ended: bool) -> None:
+        """Read new text, within bounds; of a job that has ended the rest, and of much text the newest part."""
+        if ended:
+            self._take_rest()
+        elif self._left > 0:
+            self._take(min(self._left, LOOK_BYTES))
 
     def _take(self, most: int) -> int:
         """Read up to this many bytes; return how many. After a cancellation they are in `_read`."""
@@ -79,9 +73,10 @@ class JobLog:
         for stream in ("stdout", "stderr"):
             self._read.append((stream, self._texts[stream].feed(b"", final=True), 0))
 
-    def _hand_on(self) -> None:
+    def hand_on(self) -> None:
+        """Give the text that was read to the assignment."""
         while self._read:
-            stream, text, missing = self._read.popleft()
+            stream, text, missing = self._read.pop(0)
             if stream == "stderr":
                 self._last = (self._last + text)[-LAST_CHARACTERS:]
             if missing:

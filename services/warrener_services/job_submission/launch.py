@@ -13,6 +13,7 @@ from warrener.values.secrets import REFERENCE
 from warrener.workflows.sections import JobSection
 
 from .redaction import fetch
+from .setup import behind
 
 CHECKPOINTS = ".checkpoints"
 """The folder in that of a run where jobs save their state, each in one named by its number."""
@@ -43,19 +44,25 @@ def make_job(order: Order, section: JobSection, folder: Path, base: Mapping[str,
         own |= {"WARRENER_CHECKPOINT": str(state)} | ({"WARRENER_RESUME": "1"} if any(state.iterdir()) else {})
     secret = section.env.keys() - plain.keys() - own.keys() - {"WARRENER_OUTPUT", "WARRENER_PROGRESS"}
     return Job(
-        argv=section.argv,
+        argv=behind(section.setup, section.argv),
         folder=folder,
         files=section.files,
         env=env | own,
         secrets={name: fetch(section.env[name], secrets) for name in sorted(secret)},
         timeout_s=order.timeout_s,
-        before=Before(section.before.argv, section.before.skip_exit) if section.before else None,
-        after=After(section.after.argv, section.after.timeout.total_seconds(), section.after.always)
-        if section.after
-        else None,
+        before=Before(behind(section.setup, section.before.argv), section.before.skip_exit) if section.before else None,
+        after=_after(section),
         checkpoint=_checkpoint(section),
         resources=section.resources.resources(),
+        options=section.options,
     )
+
+
+def _after(section: JobSection) -> After | None:
+    said = section.after
+    if said is None:
+        return None
+    return After(behind(section.setup, said.argv), said.timeout.total_seconds(), said.always)
 
 
 def _checkpoint(section: JobSection) -> Checkpoint | None:

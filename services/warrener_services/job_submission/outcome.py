@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import signal
-from typing import NoReturn
+from typing import Final, NoReturn
 
 from warrener.errors import Cause, TaskFailed
 from warrener.kinds import MAX_OUTPUT_BYTES
@@ -13,6 +13,13 @@ from warrener.values.json_text import Json
 from warrener.values.sizes import binary_size_text
 
 from .redaction import Redaction
+
+_LOST: Final = {
+    "lease": "its lease ran out: the worker had no answer from a scheduler; it was ended",
+    "orphaned": "no worker has looked after it for longer than WARRENER_ORPHAN_AFTER; it was ended",
+    # An earlier life of the worker stopped it, and could not forget it any more.
+    "not yours": "it was ended: its lease was running out, or the attempt is another's",
+}
 
 
 def output_of(
@@ -30,6 +37,7 @@ def output_of(
     `part` is the cause if another part than the main command has decided.
     This waits for the place of the output.
     """
+    _check_its_place(ended, redaction)
     if isinstance(ended, Lost):
         ended = Ended(-signal.SIGKILL, 0.0, error=ended.why)
     if ended.stopped == "timeout":
@@ -39,15 +47,8 @@ def output_of(
             ended,
             last_lines,
         )
-    if ended.stopped == "lease":
-        _fail(
-            Cause.LOST,
-            "its lease ran out: the worker had no answer from a scheduler; it was ended",
-            ended,
-            last_lines,
-        )
-    if ended.stopped == "not yours":  # an earlier life of the worker stopped it, and could not forget it any more
-        _fail(Cause.LOST, "it was ended: its lease was running out, or the attempt is another's", ended, last_lines)
+    if ended.stopped in _LOST:
+        _fail(Cause.LOST, _LOST[ended.stopped], ended, last_lines)
     if ended.stopped is not None:
         _fail(Cause.CANCELLED, f"it was stopped: {ended.stopped}", ended, last_lines)
     if ended.error is not None:
@@ -57,6 +58,14 @@ def output_of(
     if ended.exit_code != 0:
         _fail(part or Cause.EXIT, _how_it_exited(ended.exit_code), ended, last_lines)
     return redaction.json(_read_output(recorded, ended))
+
+
+def _check_its_place(ended: Ended | Lost, redaction: Redaction) -> None:
+    """Fail a job that its place has lost, or will never run."""
+    if isinstance(ended, Lost) and ended.by_its_place:
+        raise TaskFailed(Cause.LOST, redaction.text(ended.why))
+    if isinstance(ended, Ended) and ended.stopped == "refused":
+        raise TaskFailed(Cause.REFUSED, redaction.text(ended.error or "its place will never run it"))
 
 
 def _fail(cause: Cause, what: str, ended: Ended, last_lines: str) -> NoReturn:

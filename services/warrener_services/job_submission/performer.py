@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
@@ -13,7 +13,7 @@ from typing import Any, Literal, TypeVar
 
 import structlog
 
-from warrener.errors import TaskFailed
+from warrener.errors import Cause, TaskFailed
 from warrener.files.site import Site
 from warrener.ids import AttemptRef, BootId, WorkerName
 from warrener.kinds import Kind
@@ -21,17 +21,20 @@ from warrener.messages.logs import WholeLog
 from warrener.messages.orders import Order
 from warrener.messages.usage import Asked, Used
 from warrener.performer import Assignment
-from warrener.target import Ended, Job, Leased, Lost, Postponed, Started, Target
+from warrener.runtime.crash import crash_point
+from warrener.target import Ended, Job, Leased, Lost, Postponed, Recorded, Started, Target
 from warrener.values.json_text import Json
 from warrener.worker.performing import unheard
 from warrener.workflows.sections import JobSection
 
+from .carried import Carried
 from .job_log import JobLog
 from .launch import clean_surroundings, make_job
 from .outcome import output_of
 from .parts import decide
-from .progress import JobProgress
+from .progress import JobProgress, waiting_for
 from .redaction import Redaction
+from .setup import with_reason
 from .watch import Watch
 from .whole_logs import WholeLogs
 
@@ -40,13 +43,16 @@ log = structlog.get_logger(__name__)
 T = TypeVar("T")
 LOOK_S = 0.3
 """How often the streams of a running job are looked at for its live log."""
+AT_ONCE = 100
+"""With more running jobs than these, each is looked at less often, so that the looks cost no more."""
 
 
 class JobPerformer:
     """Performs tasks of the kind `job` on one target.
 
-    `worker` stands in each note: workers of one site share the folder of attempts, and each recovers its own.
-    `surroundings` are the variables of every job; by default PATH, HOME, LANG and TMPDIR of this program.
+    `worker` stands in each note: workers of one site share the folder of attempts, and each recovers its own. `runs`
+    has the folders of runs at the jobs' place, if that is not the site of this worker.
+    Jobs at this site get PATH, HOME, LANG and TMPDIR of this program; jobs elsewhere get those of their host.
     """
 
     kind = Kind.JOB
@@ -58,24 +64,42 @@ class JobPerformer:
         *,
         site: Site,
         worker: WorkerName,
-        surroundings: Mapping[str, str] | None = None,
+        runs: Site | None = None,
         keep_logs: Callable[[], timedelta] = lambda: timedelta(days=1),
     ) -> None:
         self._target = target
+        self.leased = isinstance(target, Leased)
         self._watch = Watch(target)
+        self._carried = Carried(target, site, runs)
         self._secrets = secrets_folder
-        self._site = site
+        self._site, self._runs = site, runs
         self._worker = worker
-        self._surroundings = clean_surroundings() if surroundings is None else dict(surroundings)
+        self._surroundings = clean_surroundings() if runs is None else {}
         self._started: dict[AttemptRef, Started] = {}
         self._redactions: dict[AttemptRef, Redaction] = {}
         self._whole_logs = WholeLogs(site.printed, keep_logs)
 
     async def perform(self, assignment: Assignment) -> Json:
+        try:
+            return await self._perform(assignment)
+        except BaseException as error:
+            if assignment.stop is not None or not isinstance(error, asyncio.CancelledError):
+                await _uninterrupted(self._carried.undo(assignment.order))
+            raise
+
+    async def _perform(self, assignment: Assignment) -> Json:
         assignment.remark = assignment.site.remark(assignment.order.run)
+        assignment.runs_since_s = float("inf")  # its files take their time
         job = await self._prepare(assignment)
+        section = assignment.section(JobSection)
+        if section.names_files and assignment.ref not in self._started:
+            await self._carried.bring(assignment.order, section.inputs)
+            crash_point("worker.filled")
         redaction = self._redactions[assignment.ref] = Redaction(job.secrets.values())
         started = await self._start(assignment, job)
+        crash_point("worker.started")
+        assignment.runs_since_s = asyncio.get_running_loop().time()
+        job = replace(job, argv=(), env={}, secrets={}, files={})  # thousands may wait at their target for days
         recorded = self._target.recorded(started)
         printed = JobLog(recorded, assignment, redaction)
         progress = JobProgress(recorded, assignment, redaction)
@@ -85,7 +109,7 @@ class JobPerformer:
             if assignment.stop is None:
                 raise
             ended = await _uninterrupted(self._end(started, assignment.stop))
-            await _uninterrupted(self._finish(started, printed))
+            await _uninterrupted(self._finish(started, printed, progress))
             assignment.used = _used(ended, job)
             if isinstance(ended, Lost) or ended.stopped is not None or ended.error is not None:
                 raise
@@ -93,28 +117,12 @@ class JobPerformer:
         except Exception:
             await _uninterrupted(self._end(started, "not yours"))  # a job that is reported as failed must not run on
             raise
-        part, section = None, assignment.section(JobSection)
-        saves = section.checkpoint
-        if (
-            isinstance(ended, Ended)
-            and saves is not None
-            and ended.exit_code == saves.exit
-            and ended.stopped == "timeout"
-        ):
-            ended = replace(ended, stopped=None)  # it has saved its state in time, and asks to be continued
-        if isinstance(ended, Ended) and ended.parts:
-            ended, part, assignment.exits = decide(ended, section)
-        assignment.used = _used(ended, job)
-        return await asyncio.to_thread(
-            output_of,
-            ended,
-            recorded,
-            printed.last_lines,
-            redaction,
-            timeout_s=job.timeout_s,
-            part=part,
-            resources=job.resources,
-        )
+        output = await _output(assignment, job, ended, recorded, printed.last_lines, redaction=redaction)
+        assignment.runs_since_s = float("inf")
+        if section.names_files:
+            await self._carried.fetch(assignment.order, section.outputs)
+            await _uninterrupted(self._carried.hand_over(assignment.order, section.outputs))
+        return output
 
     async def extended(self, assignment: Assignment) -> None:
         started = self._started.get(assignment.ref)
@@ -128,7 +136,7 @@ class JobPerformer:
         for started in left:
             if isinstance(states[started.ref], Lost):  # the next heartbeat will prove that
                 log.warning("a job died with the worker, as when a host is restarted", attempt=str(started.ref))
-                await self._target.forget(started)
+                await self._forget(started)
                 continue
             try:
                 kept.append(self._assignment(started))
@@ -143,7 +151,7 @@ class JobPerformer:
             "ended a job that an earlier life left: its note cannot be read", attempt=str(started.ref), error=str(error)
         )
         await self._end(started, "not yours")
-        await self._target.forget(started)
+        await self._forget(started)
 
     async def whole_log(self, ref: AttemptRef, start: int) -> WholeLog | None:
         started = self._started.get(ref)
@@ -157,15 +165,23 @@ class JobPerformer:
         for started in [known] if known else await self._target.found():
             if started.ref == ref:
                 await self._target.forget(started)
+        await self._carried.forget(ref)
+
+    async def _forget(self, started: Started) -> None:
+        await self._target.forget(started)
+        await self._carried.forget(started.ref)
 
     async def _prepare(self, assignment: Assignment) -> Job:
         """Put the job together. If that fails, end a job that an earlier life left."""
         left = self._started.get(assignment.ref)
         order = assignment.order
-        folder = assignment.site.run_folder(order.run, order.project)
+        folder = (self._runs or assignment.site).run_folder(order.run, order.project)
         try:
             section = assignment.section(JobSection)
-            return await asyncio.to_thread(make_job, order, section, folder, self._surroundings, self._secrets)
+            if self._runs is not None:
+                _refuse_what_is_here(section)
+            job = await asyncio.to_thread(make_job, order, section, folder, self._surroundings, self._secrets)
+            return replace(job, folder=self._carried.folder_of(order.ref)) if section.names_files else job
         except (TaskFailed, asyncio.CancelledError) as error:
             if left is not None and (assignment.stop or isinstance(error, TaskFailed)):
                 await _uninterrupted(self._end(left, assignment.stop or "not yours"))
@@ -175,6 +191,7 @@ class JobPerformer:
         """Start, or join, the job, as soon as the target takes it."""
         while isinstance(begun := await self._begin(assignment, job), Postponed):
             log.info("a job waits for its target", attempt=str(assignment.ref), reason=begun.why)
+            assignment.progress = waiting_for(begun.why)
             await asyncio.sleep(begun.again_s)
         return begun
 
@@ -199,22 +216,22 @@ class JobPerformer:
         return started
 
     async def _follow(self, started: Started, printed: JobLog, progress: JobProgress) -> Ended | Lost:
-        waiting = asyncio.ensure_future(self._watch.end_of(started))
-        try:
-            while not waiting.done():
-                await asyncio.wait({waiting}, timeout=LOOK_S)
-                await printed.look()
-                await progress.look()
-        finally:
-            waiting.cancel()
-            await asyncio.wait({waiting})
-        await self._finish(started, printed)
-        await progress.look(ended=True)
-        return waiting.result()
+        ending = self._watch.ending(started)
+        while not ending.done():
+            why = self._watch.waits_for(started)
+            progress.wait_for(why)
+            if why is not None:  # it prints nothing
+                await self._watch.change_of(started)
+                continue
+            await asyncio.wait({ending}, timeout=LOOK_S * max(1.0, self._watch.running / AT_ONCE))
+            if not ending.done():
+                await _read(printed, progress)
+        await self._finish(started, printed, progress)
+        return ending.result()
 
-    async def _finish(self, started: Started, printed: JobLog) -> None:
+    async def _finish(self, started: Started, printed: JobLog, progress: JobProgress) -> None:
         """Hand on the rest of the log, and keep all of it if it is too long for the store."""
-        await printed.finish()
+        await _read(printed, progress, ended=True)
         if printed.long:
             await self._keep_log(started)
 
@@ -250,6 +267,44 @@ class JobPerformer:
             lease_until_s=started.lease_until_s,
             log=unheard,  # the worker replaces it by its own
         )
+
+
+async def _output(
+    assignment: Assignment, job: Job, ended: Ended | Lost, recorded: Recorded, last_lines: str, *, redaction: Redaction
+) -> Json:
+    """Return the output of a job that is over, and note its exits and its usage. Raises TaskFailed if it failed."""
+    section, part = assignment.section(JobSection), None
+    if isinstance(ended, Ended):
+        saves = section.checkpoint
+        if saves is not None and ended.exit_code == saves.exit and ended.stopped == "timeout":
+            ended = replace(ended, stopped=None)  # it has saved its state in time, and asks to be continued
+        if section.setup is not None:
+            ended, last_lines = with_reason(ended, last_lines)
+        if ended.parts:
+            ended, part, assignment.exits = decide(ended, section)
+    assignment.used = _used(ended, job)
+    return await asyncio.to_thread(
+        output_of, ended, recorded, last_lines, redaction, timeout_s=job.timeout_s, part=part, resources=job.resources
+    )
+
+
+async def _read(printed: JobLog, progress: JobProgress, *, ended: bool = False) -> None:
+    """Take what a job has said since the last time. One thread waits for both."""
+
+    def read() -> None:
+        printed.read(ended=ended)
+        progress.read(ended=ended)
+
+    await asyncio.to_thread(read)
+    printed.hand_on()
+    progress.hand_on()
+
+
+def _refuse_what_is_here(section: JobSection) -> None:
+    """Refuse a job on another host if it needs folders of this one."""
+    needed = [name for name in ("environment", "checkpoint") if getattr(section, name) is not None]
+    if needed:
+        raise TaskFailed(Cause.REFUSED, f"`{needed[0]}` does not work yet for jobs on another host")
 
 
 def _used(ended: Ended | Lost, job: Job) -> Used | None:

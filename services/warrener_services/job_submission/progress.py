@@ -7,7 +7,7 @@ import time
 from typing import Final
 
 from warrener.performer import Assignment
-from warrener.rules.progress import reach, read_line
+from warrener.rules.progress import Reached, plain, reach, read_line
 from warrener.target import Recorded
 
 from .redaction import Redaction
@@ -15,25 +15,42 @@ from .redaction import Redaction
 _EVERY_S: Final = 2.0
 
 
+def waiting_for(reason: str) -> Reached:
+    """Return the progress of a job that waits."""
+    return Reached(None, plain(reason), time.monotonic())
+
+
 class JobProgress:
     """Looks at the file now and then, and notes in the assignment how far the job is, without secrets.
 
-    The file is read in threads: it lies on a disk that may hang.
+    Read it in threads: the file lies on a disk that may hang.
     """
 
     def __init__(self, recorded: Recorded, assignment: Assignment, redaction: Redaction) -> None:
         self._recorded, self._assignment, self._redaction = recorded, assignment, redaction
         self._next_s = 0.0
-        self._line = ""
+        self._line = self._read = ""
+        self._waits = assignment.progress is not None  # for a target that took no jobs
 
-    async def look(self, *, ended: bool = False) -> None:
-        """Look at the file if it is time, or if the job has ended."""
+    def wait_for(self, reason: str | None) -> None:
+        """Note that the job still waits at its target, and for what; None: it does not."""
+        if reason is not None:
+            self._assignment.runs_since_s = asyncio.get_running_loop().time()
+            self._assignment.progress = waiting_for(reason)
+        elif self._waits:
+            self._assignment.progress = waiting_for("")
+        self._waits = reason is not None
+
+    def read(self, *, ended: bool) -> None:
+        """Read the file if it is time, or if the job has ended."""
         now_s = time.monotonic()
-        if now_s < self._next_s and not ended:
-            return
-        self._next_s = now_s + _EVERY_S
-        line = await asyncio.to_thread(self._recorded.progress)
-        if line and line != self._line:
-            self._line = line
-            told = read_line(self._redaction.text(line))
-            self._assignment.progress = reach(self._assignment.progress, *told, now_s)
+        if now_s >= self._next_s or ended:
+            self._next_s = now_s + _EVERY_S
+            self._read = self._recorded.progress()
+
+    def hand_on(self) -> None:
+        """Note in the assignment how far the job is."""
+        if self._read and self._read != self._line:
+            self._line = self._read
+            told = read_line(self._redaction.text(self._line))
+            self._assignment.progress = reach(self._assignment.progress, *told, time.monotonic())

@@ -7,10 +7,12 @@ from collections.abc import Mapping
 from typing import Final
 
 from warrener.ids import AttemptRef
-from warrener.target import Ended, Lost, Started, State, Target
+from warrener.target import Ended, Lost, Seen, Started, State, Target
 
-_WITHIN_S: Final = 60.0
+_WITHIN_S: Final = 10.0
 _AFTER_TROUBLE_S: Final = 0.2
+TOGETHER_S: Final = 0.01
+"""Jobs that begin or end within this time share a question: each question costs as much as there are jobs."""
 
 
 class Watch:
@@ -21,20 +23,56 @@ class Watch:
         self._jobs: dict[AttemptRef, Started] = {}
         self._ends: dict[AttemptRef, asyncio.Future[Ended | Lost]] = {}
         self._looking: asyncio.Task[None] | None = None
+        self._is_asking = False
+        self._waiting: dict[AttemptRef, str] = {}
+        self._changes: dict[AttemptRef, asyncio.Future[None]] = {}
+
+    def waits_for(self, job: Started) -> str | None:
+        """Return what a job waits for at the target, by its last word; None if it does not wait."""
+        return self._waiting.get(job.ref)
+
+    async def change_of(self, job: Started) -> None:
+        """Wait until a job waits for something else, or no longer, or has ended; for one follower of each job."""
+        change = self._changes[job.ref] = asyncio.get_running_loop().create_future()
+        await change
+
+    @property
+    def running(self) -> int:
+        """How many jobs do not wait at the target."""
+        return len(self._jobs) - len(self._waiting)
 
     async def end_of(self, job: Started) -> Ended | Lost:
         """Wait for the end of a job. Abandoning the wait does not touch the job."""
+        return await asyncio.shield(self.ending(job))
+
+    def ending(self, job: Started) -> asyncio.Future[Ended | Lost]:
+        """Return what has the end of a job once it is known; nobody may cancel it."""
         if job.ref not in self._ends:
             self._jobs[job.ref] = job
             self._ends[job.ref] = asyncio.get_running_loop().create_future()
-            if self._looking is not None:
+            if self._looking is not None and self._is_asking:
                 self._looking.cancel()  # the present question leaves this job out
-            self._looking = asyncio.create_task(self._look())
-        return await asyncio.shield(self._ends[job.ref])
+            if self._looking is None or self._is_asking or self._looking.done():
+                self._looking = asyncio.create_task(self._look())
+        return self._ends[job.ref]
 
     async def _look(self) -> None:
         while self._jobs:
-            for ref, state in (await self._ask()).items():
+            self._is_asking = False
+            await asyncio.sleep(TOGETHER_S)
+            self._is_asking = True
+            states = await self._ask()
+            before, self._waiting = (
+                self._waiting,
+                {
+                    ref: state.reason
+                    for ref, state in states.items()
+                    if isinstance(state, Seen) and state.phase == "waiting"
+                },
+            )
+            for ref in [ref for ref in self._changes if before.get(ref) != self._waiting.get(ref)]:
+                self._tell_change(ref)
+            for ref, state in states.items():
                 if isinstance(state, Exception):
                     self._take(ref).set_exception(state)
                 elif isinstance(state, Ended | Lost):
@@ -55,6 +93,12 @@ class Watch:
         except Exception as error:  # noqa: BLE001
             return error
 
+    def _tell_change(self, ref: AttemptRef) -> None:
+        change = self._changes.pop(ref, None)
+        if change is not None and not change.done():
+            change.set_result(None)
+
     def _take(self, ref: AttemptRef) -> asyncio.Future[Ended | Lost]:
         del self._jobs[ref]
+        self._tell_change(ref)
         return self._ends.pop(ref)

@@ -24,6 +24,8 @@ MOST_BYTES: Final = 128 * 1024 * 1024
 """The longest log, whatever its job does to the record."""
 ALL_BYTES: Final = 2 * 1024 * 1024 * 1024
 """The most bytes of all logs at a site; beyond that the oldest go."""
+_MARK_BYTES: Final = 50
+"""What a piece takes besides its data: the host of a job could tell of empty ones without end."""
 _PAGE: Final = 64 * 1024
 _MARKS: Final = {"stdout": b"o", "stderr": b"e"}
 _STREAMS: Final[dict[bytes, Literal["stdout", "stderr"]]] = {b"o": "stdout", b"e": "stderr"}
@@ -83,7 +85,7 @@ def _texts(record: Recorded, redaction: Redaction) -> Iterator[tuple[bytes, str]
     left = MOST_BYTES
     while left > 0 and (pieces := record.read(256 * 1024)):
         for stream, data, missing in pieces:
-            left -= len(data)
+            left -= len(data) + _MARK_BYTES
             if missing:
                 yield _MARKS[stream], f"\n[{missing:,} bytes are missing here]\n"
             if text := texts[stream].feed(data):

@@ -16,11 +16,11 @@ import warrener_services.job_submission
 OPENING = {"open", "fdopen", "read_text", "read_bytes", "write_text", "write_bytes", "touch", "mkstemp", "copyfile"}
 ALLOWED = {
     "agent_folder.py": {"held", "end_leftover", "_write"},  # a lock, /proc, and a new file
-    "attempt_folder.py": {"_is_of", "secrets_file"},  # in memory
+    "attempt_folder.py": {"secrets_file"},  # in memory
     "completeness.py": {"_opened"},  # a lock, to read and write: that waits for nobody
     # /proc, and the file system of control groups, where nobody can make a link or a pipe
     "control_groups.py": {"_mounts", "_delegated", "find_groups", "_write"},
-    "processes.py": {"_belongs", "boot", "_started", "_locked", "_tell"},  # /proc; a lock, and a mark of a signal
+    "processes.py": {"_belongs", "boot", "_start_time", "_started", "_locked", "_tell"},  # /proc; a lock; a signal
     "runner.py": {
         "read_bytes",
         "create",
@@ -29,8 +29,10 @@ ALLOWED = {
         "use_room",
         "_offer_to_the_oom_killer",
         "main",
+        "_tell",  # beside the folders of the attempts, whose name no job is told
         "enter",  # a control group
     },  # imports nothing
+    "starter_program.py": {"become_runner", "show"},  # as the runner does; /proc
 }
 PACKAGES = (
     warrener.environments,

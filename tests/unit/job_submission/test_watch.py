@@ -8,7 +8,13 @@ import pytest
 
 from warrener.ids import AttemptRef, RunId
 from warrener.target import CannotTell, Ended, Seen, Started
+from warrener_services.job_submission import watch as watch_of_jobs
 from warrener_services.job_submission.watch import Watch
+
+
+@pytest.fixture(autouse=True)
+def at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(watch_of_jobs, "TOGETHER_S", 0)
 
 
 class Site:

@@ -104,3 +104,14 @@ def test_how_long_they_are_kept_can_change(tmp_path):
     kept[0] = MINUTE
     logs.keep(later, Told(Piece("stdout", b"x")), Redaction([]))
     assert logs.page(REF, 0) is None
+
+
+def test_empty_pieces_without_end_come_to_an_end(tmp_path, monkeypatch):
+    class Endless:
+        def read(self, most):
+            return [Piece("stdout", b"", 1)]
+
+    monkeypatch.setattr(whole_logs, "MOST_BYTES", 1_000)
+    logs = WholeLogs(tmp_path / "printed", lambda: MINUTE)
+    logs.keep(REF, Endless(), Redaction([]))
+    assert len(everything(logs)) == 20

@@ -1,0 +1,164 @@
+"""The files that a job names: its inputs are there before it begins, and its outputs appear once it has succeeded.
+
+Such a job works in a folder of its own, with copies of its inputs, so whatever it does to them harms nobody. Its
+outputs move into the run's folder together, as `own_folder.py` says. A target elsewhere gets the files that it does not
+have yet, and of the outputs only what is new travels back. Each file is checked by its SHA-256.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncIterator, Collection, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from weakref import WeakValueDictionary
+
+from warrener.errors import Cause, TaskFailed
+from warrener.files.site import Site
+from warrener.files.threads import held, in_thread
+from warrener.files.trees import (
+    MOST_FILES,
+    Stamp,
+    belonging,
+    brought,
+    copied,
+    described,
+    found,
+    make,
+    matching,
+    set_mode,
+)
+from warrener.ids import AttemptRef, RunId
+from warrener.messages.orders import Order
+from warrener.target import Elsewhere, JobFile, Target
+from warrener.transfer import Source
+from warrener.transfers.arrival import receive
+from warrener.transfers.file import in_run
+from warrener.transfers.paths import open_source
+
+from .own_folder import OwnFolder
+
+
+class Carried:
+    """The files of jobs on a target. `there` has the folders at the place of the jobs, if that is not this site."""
+
+    def __init__(self, target: Target, site: Site, there: Site | None = None) -> None:
+        self._site, self._there = site, there or site
+        self._elsewhere = target if isinstance(target, Elsewhere) else None
+        self._digests: dict[Stamp, str] = {}
+        self._removing = ThreadPoolExecutor(1, "removing")
+        """Its own thread: millions of files may go, and other jobs need the common ones."""
+        self._turns = WeakValueDictionary[RunId, asyncio.Lock]()
+        """One job at a time sends files of a run, so that none travels twice."""
+
+    def folder_of(self, ref: AttemptRef) -> Path:
+        """Return the folder where the job of an attempt works, if it names its files."""
+        return OwnFolder(self._there.work, ref).files
+
+    async def bring(self, order: Order, names: Sequence[str]) -> None:
+        """Make that folder, with the inputs; raises TaskFailed if one is missing."""
+        own, run = OwnFolder(self._site.work, order.ref), self._site.run_folder(order.run, order.project)
+        with _told("its inputs cannot be brought"):
+            await in_thread(own.begin, run)
+            files = await in_thread(_inputs, run, names)
+            if self._elsewhere is not None:
+                files = [await in_thread(described, run, file, self._digests) for file in files]
+                await self._send(self._elsewhere, order, files)
+                return
+            pieces = copied(run, files, own.files)
+            while not await in_thread(_is_over, pieces):
+                pass
+
+    async def fetch(self, order: Order, names: Sequence[str]) -> None:
+        """Let the outputs of a job elsewhere be in its folder at this site."""
+        own, run = OwnFolder(self._site.work, order.ref), self._site.run_folder(order.run, order.project)
+        if self._elsewhere is None or await in_thread(lambda: own.is_moving):
+            return
+        folder = self.folder_of(order.ref)
+        with _told("its outputs cannot be fetched"):
+            files = await self._elsewhere.keep(self._there.run_folder(order.run, order.project), folder, names)
+            for file in await in_thread(_asked_for, files, names):
+                if file.kind != "file":
+                    await in_thread(make, own.files, file)
+                elif not await in_thread(_is_here, run, own.files, file):
+                    coming = Source(
+                        file.name, partial(_read, self._elsewhere, folder, file), file.size_bytes, sha256=file.sha256,
+                        seeks=False,
+                    )  # fmt: skip
+                    await receive(coming, in_run(self._site.work, own.files / file.name))
+                    await in_thread(set_mode, own.files, file)
+
+    async def hand_over(self, order: Order, names: Sequence[str]) -> None:
+        """Let the outputs be in the run's folder; raises TaskFailed if one is missing."""
+        own, run = OwnFolder(self._site.work, order.ref), self._site.run_folder(order.run, order.project)
+        with _told("its outputs cannot be moved into the run's folder"):
+            await asyncio.to_thread(own.move_outputs, names, run)
+
+    async def undo(self, order: Order) -> None:
+        """Leave nothing in the run's folder of outputs that an earlier life of the worker has moved in part."""
+        run = self._site.run_folder(order.run, order.project)
+        await asyncio.to_thread(OwnFolder(self._site.work, order.ref).undo, run)
+
+    async def forget(self, ref: AttemptRef) -> None:
+        """Remove the folder at this site; a target elsewhere does so there."""
+        with suppress(OSError):  # the site is cleaned now and then
+            await asyncio.get_running_loop().run_in_executor(self._removing, OwnFolder(self._site.work, ref).remove)
+
+    async def _send(self, elsewhere: Elsewhere, order: Order, files: Sequence[JobFile]) -> None:
+        run, folder = self._there.run_folder(order.run, order.project), self.folder_of(order.ref)
+        missing = _with(await elsewhere.fill(run, folder, files), files)
+        if not missing:
+            return
+        async with self._turns.setdefault(order.run, asyncio.Lock()):
+            missing = _with(await elsewhere.fill(run, folder, missing), missing)
+            for file in {file.sha256: file for file in missing}.values():
+                source = in_run(self._site.runs, self._site.run_folder(order.run, order.project) / file.name)
+                async with held(partial(open_source, source), os.close) as opened:
+                    await elsewhere.put(run, file, opened)
+            if missing and await elsewhere.fill(run, folder, missing):
+                raise OSError("what has arrived there was changed at once")
+
+
+def _read(elsewhere: Elsewhere, folder: Path, file: JobFile, _start: int) -> AsyncIterator[bytes]:
+    return elsewhere.get(folder, file)
+
+
+@contextmanager
+def _told(what: str) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise TaskFailed(Cause.ERROR, f"{what}: {error}") from error
+
+
+def _inputs(run: Path, names: Sequence[str]) -> Sequence[JobFile]:
+    for name in names:
+        if not matching(run, name):
+            raise TaskFailed(Cause.ERROR, f"its input {name} is not in the run's folder")
+    return list(found(run, names).values())
+
+
+def _is_over(pieces: Iterator[None]) -> bool:
+    return next(pieces, pieces) is pieces
+
+
+def _with(digests: Collection[str], files: Sequence[JobFile]) -> Sequence[JobFile]:
+    return [file for file in files if file.kind == "file" and file.sha256 in digests]
+
+
+def _asked_for(files: Sequence[JobFile], names: Sequence[str]) -> Sequence[JobFile]:
+    """Return the files that belong to these outputs: the other host could name any, and any number, at any depth."""
+    if len(files) > MOST_FILES:
+        raise OSError(f"its host offers more than {MOST_FILES:,} files")
+    return [file._replace(mode=file.mode & 0o777) for file in belonging(files, names)]
+
+
+def _is_here(run: Path, folder: Path, file: JobFile) -> bool:
+    """Let a file be in a folder if it has arrived before, or is in the run's folder; return whether it is there."""
+    with suppress(OSError):
+        if described(folder, file) == file:
+            return True
+    return brought(run, file.name, folder, file)

@@ -1,0 +1,159 @@
+"""The own folder of an attempt whose job names its files, and the way of its outputs into the run's folder.
+
+<site>/work/<run>-<n>-<attempt>/
+    files/        the job works here; the outputs of one that works elsewhere arrive here
+    outputs       the names of its outputs, written before the first of them moves
+    before/<i>    what had the name of an output
+
+Outputs move by renaming. Which of them have moved can be seen, so a worker that dies meanwhile finishes or undoes it in
+its next life. The folder stays until the attempt's report is safe. If another attempt of the task begins before, the
+folder gets another name first, so that its worker can move nothing any more. If only some outputs have moved, they are
+taken back then.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import secrets
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from warrener.errors import Cause, TaskFailed
+from warrener.files.regular import entered, read_regular, replace_regular
+from warrener.files.trees import found, matching, parent, set_mode
+from warrener.housekeeping.removal import empty_aside, set_aside
+from warrener.ids import AttemptRef
+from warrener.runtime.crash import crash_point
+
+_LOST = "lost-"
+_FOLDER = re.compile(rf"(?:{_LOST})?([0-9a-z]{{16}}-\d+)-(\d+)")
+_MOST_BYTES = 64 * 1024 * 1024
+
+
+class _Moving(NamedTuple):
+    """The outputs that move, and the folders that are made for them, the outer ones first."""
+
+    names: Sequence[str]
+    made: Sequence[str]
+
+
+class OwnFolder:
+    """The folder of one attempt in `work`. All methods wait for the disk; `run` is the folder of its run."""
+
+    def __init__(self, work: Path, ref: AttemptRef) -> None:
+        self._work, self._ref = work, ref
+        self._folder = work / ref.file_name
+
+    @property
+    def files(self) -> Path:
+        return self._folder / "files"
+
+    def begin(self, run: Path) -> None:
+        """Make it, and undo what earlier attempts of the task have left half done.
+
+        Raises TaskFailed if a later one has begun.
+        """
+        self._work.mkdir(mode=0o700, parents=True, exist_ok=True)
+        task = f"{self._ref.run}-{self._ref.n}"
+        others = [match for match in map(_FOLDER.fullmatch, os.listdir(self._work)) if match and match[1] == task]  # noqa: PTH208
+        if any(int(other[2]) > self._ref.attempt for other in others):
+            raise _superseded()
+        for other in others:
+            lost = self._work / f"{_LOST}{other[1]}-{other[2]}"
+            if other[0] != lost.name:
+                with suppress(FileNotFoundError):  # its worker has just removed it
+                    (self._work / other[0]).rename(lost)
+            _undo(lost, run)
+            set_aside(self._work, lost.name)
+        self.files.mkdir(mode=0o700, parents=True)
+
+    @property
+    def is_moving(self) -> bool:
+        """Whether outputs have begun to move."""
+        return _moving(self._folder) is not None
+
+    def move_outputs(self, names: Sequence[str], run: Path) -> None:
+        """Move the outputs with these names into the run's folder, or go on with that.
+
+        Raises TaskFailed if one is missing, or if another attempt has begun.
+        """
+        moving = _moving(self._folder) or self._begin_to_move(names, run)
+        for number, name in enumerate(moving.names):
+            _move(self._folder, number, name, run)
+            crash_point("worker.moved-output")
+        if not self._folder.exists():
+            raise _superseded()
+
+    def undo(self, run: Path) -> None:
+        """Take back outputs that have moved if others have not, and let what was there before be there again."""
+        _undo(self._folder, run)
+
+    def remove(self) -> None:
+        """Remove it, and what others have left, perhaps millions of files. The outputs stay in the run's folder."""
+        if self._folder.exists():
+            set_aside(self._work, self._folder.name)
+            empty_aside(self._work, lambda: None)
+
+    def _begin_to_move(self, names: Sequence[str], run: Path) -> _Moving:
+        if not self._folder.exists():
+            raise _superseded()
+        for name in names:
+            if not matching(self.files, name):
+                raise TaskFailed(Cause.ERROR, f"it has succeeded, but its output {name} is not there")
+        files = found(self.files, names)
+        for file in files.values():
+            set_mode(self.files, file)
+        tops = [name for name in files if not any(str(above) in files for above in Path(name).parents)]
+        above = {str(folder) for name in tops for folder in Path(name).parents} - {"."}
+        moving = _Moving(tops, sorted(name for name in above if not os.path.lexists(run / name)))
+        (self._folder / "before").mkdir(exist_ok=True)
+        with entered(self._folder) as inside:
+            replace_regular(inside, "outputs", json.dumps(moving).encode(), sync=True)
+        return moving
+
+
+def _moving(folder: Path) -> _Moving | None:
+    """Return what moves; None if nothing does yet."""
+    try:
+        with entered(folder) as inside:
+            return _Moving(*json.loads(read_regular("outputs", _MOST_BYTES, folder=inside)))
+    except (OSError, ValueError, TypeError, RecursionError):
+        return None
+
+
+def _move(folder: Path, number: int, name: str, run: Path) -> None:
+    """Let an output take its name, unless it has done so."""
+    output, before = folder / "files" / name, folder / "before" / str(number)
+    if not os.path.lexists(output):
+        return
+    with parent(run, name, create=True) as above, suppress(FileNotFoundError):  # the folder has another name
+        if os.path.lexists(before):  # somebody has written there since
+            before = before.with_name(secrets.token_hex(8))
+        with suppress(FileNotFoundError):
+            os.rename(output.name, before, src_dir_fd=above)
+        os.rename(output, output.name, dst_dir_fd=above)
+
+
+def _undo(folder: Path, run: Path) -> None:
+    moving = _moving(folder)
+    if moving is None or not any(os.path.lexists(folder / "files" / name) for name in moving.names):
+        return
+    for number, name in enumerate(moving.names):
+        output, before = folder / "files" / name, folder / "before" / str(number)
+        with suppress(OSError), parent(run, name) as above:
+            if not os.path.lexists(output):
+                os.rename(output.name, output, src_dir_fd=above)
+            if os.path.lexists(before):
+                os.rename(before, output.name, dst_dir_fd=above)
+    for name in reversed(moving.made):
+        with suppress(OSError), parent(run, name) as above:
+            os.rmdir(Path(name).name, dir_fd=above)
+    (folder / "outputs").unlink(missing_ok=True)
+
+
+def _superseded() -> TaskFailed:
+    return TaskFailed(Cause.LOST, "another attempt of the task has begun, and this one changes nothing any more")

@@ -1,0 +1,150 @@
+"""The way of outputs into the run's folder, with a worker that is killed at each step of it."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+from warrener.errors import Cause, TaskFailed
+from warrener.ids import AttemptRef, RunId
+from warrener_services.job_submission.own_folder import OwnFolder, _move
+
+RUN = RunId("0123456789abcdef")
+STEPS = ("rename", "mkdir", "rmdir", "unlink")
+OUTPUTS = ["done", "table", "new/deep/file"]
+OLD = {"done": None, "done/stale": "old", "table": "old", "other": "old"}
+NEW = {
+    "done": None, "done/x": "new", "table": "new", "other": "old",
+    "new": None, "new/deep": None, "new/deep/file": "new",
+}  # fmt: skip
+
+
+class Place:
+    """A run's folder with older files, and an attempt that has succeeded."""
+
+    def __init__(self, folder: Path) -> None:
+        self.run, self.work = folder / "run", folder / "work"
+        write(self.run, OLD)
+        self.own(1).begin(self.run)
+        write(self.own(1).files, {"done/x": "new", "table": "new", "new/deep/file": "new", "waste": "new"})
+
+    def own(self, attempt: int) -> OwnFolder:
+        return OwnFolder(self.work, AttemptRef(RUN, 3, attempt))
+
+    @property
+    def files(self) -> dict[str, str | None]:
+        return {
+            str(path.relative_to(self.run)): None if path.is_dir() else path.read_text()
+            for path in self.run.rglob("*")
+        }  # fmt: skip
+
+
+def write(folder: Path, files: dict[str, str | None]) -> None:
+    for name, text in files.items():
+        if text is not None:
+            (folder / name).parent.mkdir(parents=True, exist_ok=True)
+            (folder / name).write_text(text)
+
+
+@pytest.fixture
+def place(tmp_path: Path) -> Place:
+    return Place(tmp_path)
+
+
+def moves(place: Place) -> None:
+    place.own(1).move_outputs(OUTPUTS, place.run)
+
+
+def moves_some(place: Place) -> None:
+    moving = place.own(1)._begin_to_move(OUTPUTS, place.run)
+    for number, name in enumerate(moving.names[:2]):
+        _move(place.own(1)._folder, number, name, place.run)
+
+
+def killed_at_each_step(
+    folder: Path, work: Callable[[Place], None], before: Callable[[Place], None] = lambda _: None
+) -> Iterator[Place]:
+    """Yield a place for each step at which a process that does this work was killed."""
+    for last in count():
+        place = Place(folder / str(last))
+        before(place)
+        child = os.fork()
+        if not child:
+            left = iter(range(last))
+            for name in STEPS:
+                setattr(os, name, dying(getattr(os, name), left))
+            work(place)
+            os._exit(0)
+        has_ended = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
+        yield place
+        if has_ended:
+            assert last > 5, "nothing was killed"
+            return
+
+
+def dying(step: Callable[..., object], left: Iterator[int]) -> Callable[..., object]:
+    def act(*args: object, **named: object) -> object:
+        if next(left, None) is None:
+            os._exit(9)
+        return step(*args, **named)
+
+    return act
+
+
+def test_a_worker_that_was_killed_finishes_what_it_began(tmp_path: Path) -> None:
+    for place in killed_at_each_step(tmp_path, moves):
+        moves(place)
+        assert place.files == NEW
+
+
+def test_without_a_next_life_all_outputs_are_there_or_none(tmp_path: Path) -> None:
+    for place in killed_at_each_step(tmp_path, moves):
+        place.own(1).undo(place.run)
+        assert place.files in (OLD, NEW)
+
+
+def test_undoing_can_be_killed_as_well(tmp_path: Path) -> None:
+    for place in killed_at_each_step(tmp_path, lambda place: place.own(1).undo(place.run), before=moves_some):
+        place.own(1).undo(place.run)
+        assert place.files == OLD
+
+
+def test_another_attempt_undoes_what_was_half_done_and_the_first_one_changes_nothing_any_more(tmp_path: Path) -> None:
+    for place in killed_at_each_step(tmp_path, lambda place: place.own(2).begin(place.run), before=moves_some):
+        place.own(2).begin(place.run)
+        with pytest.raises(TaskFailed) as late:
+            moves(place)
+        assert late.value.cause is Cause.LOST
+        assert place.files == OLD
+        place.own(2).remove()
+        assert list(place.work.iterdir()) == []
+
+
+def test_an_attempt_that_was_lost_does_not_begin_behind_its_successor(place: Place) -> None:
+    place.own(3).begin(place.run)
+    with pytest.raises(TaskFailed, match="another attempt of the task has begun"):
+        place.own(2).begin(place.run)
+
+
+def test_without_one_of_its_outputs_none_appears(place: Place) -> None:
+    with pytest.raises(TaskFailed, match="its output forgotten is not there"):
+        place.own(1).move_outputs([*OUTPUTS, "forgotten"], place.run)
+    assert place.files == OLD
+
+
+def test_an_output_within_another_one_goes_with_it(place: Place) -> None:
+    place.own(1).move_outputs(["done/x", "done", "*ble"], place.run)
+    assert place.files == {"done": None, "done/x": "new", "table": "new", "other": "old"}
+
+
+def test_an_attempt_begins_without_removing_what_others_have_left(place: Place) -> None:
+    place.own(1).begin(place.run)
+    gone = {path.name for path in place.work.glob(".gone-*")}
+    OwnFolder(place.work, AttemptRef(RUN, 4, 1)).begin(place.run)
+    assert gone == {path.name for path in place.work.glob(".gone-*")} != set()
+    place.own(1).remove()
+    assert not list(place.work.glob(".gone-*"))
