@@ -1,6 +1,6 @@
 """Strikes against hosts: the reasons for a strike, and the successes that take strikes away.
 
-`warrener.rules.penalties` has the rules.
+`warrener.rules.fleet.penalties` has the rules.
 
 A host gets a strike for
 
@@ -21,7 +21,7 @@ import structlog
 from warrener.errors import Cause
 from warrener.ids import TaskRef
 from warrener.messages.reports import Report
-from warrener.rules.penalties import clear, strike
+from warrener.rules.fleet.penalties import clear, strike
 from warrener.store.tasks import TaskRow
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -51,7 +51,7 @@ def note_failure(tick: Tick, row: TaskRow, worker: str, report: Report) -> None:
 
 def note_success(tick: Tick, row: TaskRow, worker: str) -> None:
     """Take the strikes of a host away after a task succeeded there."""
-    penalties = tick.book.fleet.limits.penalties
+    penalties = tick.book.fleet.restraints.penalties
     if not penalties and row.kind not in _COMPARED:
         return
     known = tick.book.fleet.get(worker)
@@ -67,7 +67,7 @@ def note_success(tick: Tick, row: TaskRow, worker: str) -> None:
 def _strike(tick: Tick, host: str, tasks: Collection[TaskRef], reason: str) -> None:
     if not tick.book.troubles.is_new(host, tasks):
         return
-    known = tick.book.fleet.limits.penalties.get(host)
+    known = tick.book.fleet.restraints.penalties.get(host)
     penalty = strike(known, host, reason, tick.now)
     if penalty != known:
         log.warning("a strike against a host", host=host, strikes=penalty.strikes, reason=penalty.reason)

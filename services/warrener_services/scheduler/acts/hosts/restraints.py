@@ -1,11 +1,11 @@
-"""Limits and penalties: workers are told how many of their slots they may fill, and admins the reasons."""
+"""Drains and penalties: workers are told how many of their slots they may fill, and admins the reasons."""
 
 from __future__ import annotations
 
 from datetime import timedelta
 
 from warrener.rules.alerts import Alert, AlertKind
-from warrener.rules.penalties import Penalty
+from warrener.rules.fleet.penalties import Penalty
 from warrener.states import Move, State
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -13,16 +13,16 @@ LOOK_EVERY = timedelta(seconds=1)
 _TELL_AGAIN = timedelta(seconds=2)
 
 
-def look_at_limits(tick: Tick) -> None:
+def look_at_restraints(tick: Tick) -> None:
     """Read drains and penalties if it is time, and tell each worker that obeys another limit."""
     fleet = tick.book.fleet
-    limits = fleet.limits
-    if not limits.doubted and limits.looked_at is not None and tick.now - limits.looked_at < LOOK_EVERY:
+    restraints = fleet.restraints
+    if not restraints.doubted and restraints.looked_at is not None and tick.now - restraints.looked_at < LOOK_EVERY:
         return
-    limits.looked_at, limits.doubted = tick.now, False
-    limits.drains = {(drain.what, drain.name): drain for drain in tick.tx.restraints.drains()}
-    limits.penalties = _with_own(tick, {one.host: one for one in tick.tx.restraints.penalties()})
-    for penalty in [one for one in limits.penalties.values() if one.lapsed(tick.now)]:
+    restraints.looked_at, restraints.doubted = tick.now, False
+    restraints.drains = {(drain.what, drain.name): drain for drain in tick.tx.restraints.drains()}
+    restraints.penalties = _with_own(tick, {one.host: one for one in tick.tx.restraints.penalties()})
+    for penalty in [one for one in restraints.penalties.values() if one.lapsed(tick.now)]:
         clear_penalty(tick, penalty.host)
     _tell_crowd(tick)
     for name, twins in fleet.doubles.over(tick.now):
@@ -59,20 +59,20 @@ def _recall(tick: Tick, workers: set[str]) -> None:
 
 
 def _tell(tick: Tick) -> None:
-    limits = tick.book.fleet.limits
+    restraints = tick.book.fleet.restraints
     disobedient = {worker.name: worker for worker in tick.book.fleet if worker.limit.slots != worker.obeys}
-    limits.told = {name: told for name, told in limits.told.items() if name in disobedient}
+    restraints.told = {name: told for name, told in restraints.told.items() if name in disobedient}
     for name, worker in disobedient.items():
-        wanted, (slots, at) = worker.limit, limits.told.get(name, (-1, tick.now))
+        wanted, (slots, at) = worker.limit, restraints.told.get(name, (-1, tick.now))
         if slots != wanted.slots or tick.now - at >= _TELL_AGAIN:
             tick.out.tell(name, worker.boot).limit = wanted
-            limits.told[name] = wanted.slots, tick.now
+            restraints.told[name] = wanted.slots, tick.now
 
 
 def penalise(tick: Tick, penalty: Penalty) -> None:
     """Keep the penalty of a host."""
-    limits = tick.book.fleet.limits
-    tick.penalties[penalty.host] = limits.penalties[penalty.host] = penalty
+    restraints = tick.book.fleet.restraints
+    tick.penalties[penalty.host] = restraints.penalties[penalty.host] = penalty
     if penalty.quarantined(tick.now):
         tick.alert(
             Alert(
@@ -81,19 +81,19 @@ def penalise(tick: Tick, penalty: Penalty) -> None:
                 site=tick.book.fleet.site_of(penalty.host), cause=penalty.reason, look="warrener workers",
             )
         )  # fmt: skip
-    limits.doubted = True
+    restraints.doubted = True
     tick.book.look_by(tick.now)
 
 
 def clear_penalty(tick: Tick, host: str) -> None:
     """Take the penalty of a host away."""
-    limits = tick.book.fleet.limits
-    known = limits.penalties.pop(host, None)
+    restraints = tick.book.fleet.restraints
+    known = restraints.penalties.pop(host, None)
     if known is not None and known.quarantines:
         tick.alert(Alert(AlertKind.HOST_SET_ASIDE, host, f"host {host} gets work as before", over=True))
     tick.book.troubles.forget(host)
     tick.penalties[host] = None
-    limits.doubted = True
+    restraints.doubted = True
 
 
 def _with_own(tick: Tick, stored: dict[str, Penalty]) -> dict[str, Penalty]:

@@ -68,14 +68,17 @@ def _lose(tick: Tick, silent: set[str]) -> None:
 def _tell(tick: Tick, name: str) -> None:
     worker = tick.book.fleet.get(name)
     host, site = ("", "") if worker is None else (worker.host, worker.site)
-    if tick.book.fleet.left_at(name) is not None or tick.book.fleet.limits.drain_of(name, host) is not None:
+    if tick.book.fleet.left_at(name) is not None or tick.book.fleet.restraints.drain_of(name, host) is not None:
         return
     tick.book.missing.add(name)
     where = f" on {host}" if host else ""
+    goes_on = worker is not None and worker.outlives
+    from_what = "the broker, or from its jobs" if goes_on else "the broker"
+    then = "its jobs go on at their target" if goes_on else "its attempts are placed anew when their leases run out"
     text = f"Worker {name}{where} has not been heard of for {MISSED_AFTER.total_seconds():.0f} s"
     tick.alert(
         Alert(
-            AlertKind.WORKER_LOST, name, f"{text}; its attempts are placed anew when their leases run out.", site=site,
-            cause="Its process was killed or hangs, or its host is cut off from the broker.", look="warrener workers",
+            AlertKind.WORKER_LOST, name, f"{text}; {then}.", site=site,
+            cause=f"Its process was killed or hangs, or its host is cut off from {from_what}.", look="warrener workers",
         )
     )  # fmt: skip

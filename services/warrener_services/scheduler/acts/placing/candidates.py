@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from warrener.ids import TaskRef
 from warrener.rules.credit import LONG
@@ -13,7 +13,6 @@ from warrener_services.scheduler.acts.claims import site_of
 from warrener_services.scheduler.acts.hosts.suspicion import hosts_of_suspects
 from warrener_services.scheduler.book.fleet.workers import KnownWorker
 from warrener_services.scheduler.book.soundness import IMPOSSIBLE, has_possible_numbers, set_aside
-from warrener_services.scheduler.book.window import Window
 from warrener_services.scheduler.tick.tick import Tick
 
 from .paths import expected_s
@@ -22,12 +21,12 @@ _LONG_S = LONG.total_seconds()
 
 
 def candidates(
-    tick: Tick, window: Window, workers: Sequence[KnownWorker], taken: dict[TaskRef, TaskRow]
+    tick: Tick, ready: Iterable[TaskRow], workers: Sequence[KnownWorker], taken: dict[TaskRef, TaskRow]
 ) -> Iterator[Candidate]:
-    """Take ready tasks out of a lane's window, in their turn, one whenever it is asked for; `taken` gets their rows."""
+    """Take the next ready task of a lane whenever one is asked for; `taken` gets their rows."""
     deaths = tick.book.deaths
     sites = {worker.site for worker in workers}
-    while (row := window.pop()) is not None:
+    for row in ready:
         if tick.book.is_aside(row.ref, tick.now):
             continue
         if not has_possible_numbers(row):  # the row was damaged while it waited

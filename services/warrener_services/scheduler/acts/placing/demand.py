@@ -10,19 +10,18 @@ from itertools import islice
 import structlog
 
 from warrener.ids import is_name
-from warrener.kinds import SITE_BOUND
-from warrener.lanes import Lane
+from warrener.lanes import BOUND, Lane, lane_in, limits_in
 from warrener.messages.hints import Demand, LaneDemand
 from warrener.runs import site_name
 from warrener.values.bounds import LONGEST_S
 from warrener_services.scheduler.book.peers import AGAIN_EVERY, ALONE_EVERY, AT_ONCE, TELL_EVERY
+from warrener_services.scheduler.book.window import Window
 from warrener_services.scheduler.tick.tick import Tick
 
 log = structlog.get_logger(__name__)
 
 _MOST_LANES = 1_000
 """How many lanes a message names, those with the most work first. A longer message could not be read."""
-_BOUND = frozenset(kind.value for kind in SITE_BOUND)
 
 
 def tell(tick: Tick) -> None:
@@ -54,15 +53,21 @@ def _worth_sharing(tick: Tick, lanes: dict[Lane, LaneDemand], since: timedelta) 
 def _lanes(tick: Tick) -> dict[Lane, LaneDemand]:
     book = tick.book
     found: dict[Lane, LaneDemand] = {}
-    for lane in book.lanes.keys() | book.windows.keys():
-        window = book.windows.get(lane)
-        demand = LaneDemand(
-            in_flight=max(0, book.lanes[lane].in_flight if lane in book.lanes else 0),
-            ready=len(window) if window is not None else 0,
-        )
+    ready: Counter[Lane] = Counter()
+    for line, window in book.windows.items():
+        ready[lane_in(line)] += _able(tick, line, window)
+    for lane in book.lanes.keys() | ready.keys():
+        in_flight = max(0, book.lanes[lane].in_flight if lane in book.lanes else 0)
+        demand = LaneDemand(in_flight=in_flight, ready=ready[lane])
         if demand.total:
             found[lane] = demand
     return dict(nlargest(_MOST_LANES, found.items(), key=lambda one: one[1].total))
+
+
+def _able(tick: Tick, line: Lane, window: Window) -> int:
+    """Return how many tasks of a line could begin as far as their limits allow it."""
+    limits = limits_in(line)
+    return min(len(window), tick.book.limits.room(limits)) if limits else len(window)
 
 
 def _heaviest(tick: Tick) -> dict[Lane, int]:
@@ -77,21 +82,22 @@ def _heaviest(tick: Tick) -> dict[Lane, int]:
 def _described(tick: Tick, lane: Lane, demand: LaneDemand, heaviest: int) -> LaneDemand:
     """Add the facts by which workers and `elastic` give slots to a lane."""
     book = tick.book
-    load, window = book.lanes.get(lane), book.windows.get(lane, ())
+    load = book.lanes.get(lane)
+    lines = [(line, window) for line, window in book.windows.items() if lane_in(line) == lane]
+    ready = [row for line, window in lines for row in islice(window, _able(tick, line, window))]
+    weights = [row.weight for row in ready]
     sites: Counter[str] = Counter()
-    queued, oldest = 0, tick.now
-    for row in window:
-        queued += row.weight
-        heaviest = max(heaviest, row.weight)
-        oldest = min(oldest, row.ready_at or tick.now)
-        if lane in _BOUND and is_name(site := site_name(book.sites.get(row.run))):
-            sites[site] += row.weight
+    if lane in BOUND:
+        for row in ready:
+            if is_name(site := site_name(book.sites.get(row.run))):
+                sites[site] += row.weight
+    oldest = min([row.ready_at for row in ready if row.ready_at is not None], default=tick.now)
     return demand.model_copy(
         update={
-            "queued": queued,
+            "queued": sum(weights),
             "sites": dict(sites),
-            "heaviest": heaviest,
-            "oldest_s": min((tick.now - oldest).total_seconds(), LONGEST_S),
+            "heaviest": max([heaviest, *weights]),
+            "oldest_s": min(max((tick.now - oldest).total_seconds(), 0.0), LONGEST_S),
             "mean_s": load.typical_s if load else 0.0,
         }
     )

@@ -1,13 +1,18 @@
 """Runs whose site is out of reach: another site may take a run of which no task has finished.
 
 The first task that works with files binds its run to the place where it runs. When that task is lost with its host, and
-no other task has finished there, the run needs nothing of that place.
+no other task has finished there, the run needs nothing of that place. The same holds once all of them run again.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from warrener.kinds import SITE_BOUND
-from warrener.states import State
+from warrener.lanes import BOUND
+from warrener.states import IN_FLIGHT, State
+from warrener.store.runs import RunRow
+from warrener.store.tasks import TaskRow
 from warrener_services.scheduler.tick.tick import Tick
 
 
@@ -16,11 +21,22 @@ def leave_lost_sites(tick: Tick) -> None:
     lost = tick.adrift & tick.book.sites.keys()
     if not lost:
         return
-    kept = {row.run for row in tick.book.in_flight.values() if row.run in lost and row.kind in SITE_BOUND}
-    kept |= {row.run for row in tick.finished if row.state is State.SUCCEEDED and row.kind in SITE_BOUND}
+    kept = {row.run for row in tick.book.in_flight.values() if row.run in lost and row.lane in BOUND}
+    kept |= {row.run for row in tick.finished if row.state is State.SUCCEEDED and row.lane in BOUND}
     kept |= tick.tx.tasks.done_by_kind(lost - kept, SITE_BOUND)
     for run_id in sorted(lost - kept):
         run = tick.runs.get(run_id)
         if run is not None:
             run.site = None
             del tick.book.sites[run_id]
+
+
+def leave_if_lost(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None:
+    """Free a run from its site if no worker is there, and none of its tasks has left anything there."""
+    place = tick.book.sites.get(run.id)
+    if place is None or any(row.lane in BOUND and row.state in (State.SUCCEEDED, *IN_FLIGHT) for row in rows):
+        return
+    site = tick.book.fleet.folders.called(place)
+    if not any(worker.site == site for lane in BOUND for worker in tick.book.fleet.of_lane(lane, tick.now)):
+        run.site = None
+        del tick.book.sites[run.id]

@@ -39,7 +39,9 @@ def order_again(tick: Tick, row: TaskRow) -> None:
 
 def is_direct(row: TaskRow) -> bool:
     """Tell whether a worker may start this task without a claim."""
-    return row.kind == Kind.CALL and row.weight == 1 and row.worker is None and not policy_of(row.policy).once
+    if row.limits or row.weight != 1 or row.worker is not None:
+        return False
+    return row.kind == Kind.CALL and not policy_of(row.policy).once
 
 
 def bundles(rows: Sequence[TaskRow], load: LaneLoad, workers: int, *, are_known: bool) -> Iterator[list[TaskRow]]:

@@ -12,7 +12,7 @@ import math
 from collections.abc import Mapping, Sequence
 
 from warrener.ids import TaskRef, WorkerName
-from warrener.lanes import Lane, of_worker
+from warrener.lanes import Lane, lane_in, of_worker
 from warrener.messages.heartbeats import MISSED_AFTER
 from warrener.rules.credit import AHEAD, Credit, credit
 from warrener.rules.placing import Placement, place
@@ -26,31 +26,40 @@ from warrener_services.scheduler.tick.tick import Tick
 
 from .bodies import fault_of_next
 from .candidates import candidates, places
+from .lines import in_turn
 from .parcels import bundles, order_again, send
 from .room import find_room, waits_for_room
 
 
 def release(tick: Tick) -> None:
     """Order as many ready tasks of each lane as its workers can start."""
-    for lane, window in tick.book.windows.items():
-        workers = tick.book.fleet.of_lane(lane, tick.now) if len(window) else []
-        if workers:
-            _release(tick, lane, window, workers)
+    tick.book.limits.ask_anew()
+    lanes: dict[Lane, list[Window]] = {}
+    for line, window in tick.book.windows.items():
+        if len(window):
+            lanes.setdefault(lane_in(line), []).append(window)
+    for lane, windows in lanes.items():
+        if workers := tick.book.fleet.of_lane(lane, tick.now):
+            _release(tick, lane, windows, workers)
 
 
-def _release(tick: Tick, lane: Lane, window: Window, workers: Sequence[KnownWorker]) -> None:
+def _release(tick: Tick, lane: Lane, windows: Sequence[Window], workers: Sequence[KnownWorker]) -> None:
     """Order tasks of one lane, and send what was ordered."""
     load = tick.book.lanes[lane]
     taken: dict[TaskRef, TaskRow] = {}
     try:
         placements, unplaced = place(
-            candidates(tick, window, workers, taken), places(tick, workers), _credit(tick, lane, len(window), workers)
+            candidates(tick, in_turn(tick.book.limits, windows), workers, taken),
+            places(tick, workers),
+            _credit(tick, lane, sum(map(len, windows)), workers),
         )
         ordered = _order_all(tick, placements, taken)
         if unplaced:
             _keep_free(tick, load, workers, [(taken[one.task], one.site) for one in unplaced])
     finally:  # also when one of them cannot be worked with: the others are not to blame
-        window.put_back(row for row in taken.values() if row.state is State.READY)
+        for row in taken.values():
+            if row.state is State.READY:
+                tick.book.window(row.line).put_back([row])
     shared = [one for one, worker in ordered if worker is None]
     for one in shared:
         if one.long_s is not None:  # it travels alone
@@ -124,6 +133,8 @@ def _can_be_filled(tick: Tick, row: TaskRow) -> bool:
 
 
 def _order(tick: Tick, row: TaskRow, worker: WorkerName | None) -> None:
+    if row.limits:
+        tick.rely_on_all_shards()
     timeout = tick.terms.order_timeout
     due_at = tick.now + (timeout if worker is None else min(timeout, MISSED_AFTER))
     tick.move(

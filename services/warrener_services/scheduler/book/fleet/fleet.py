@@ -11,8 +11,8 @@ from warrener.messages.heartbeats import HEARD_FOR, MISSED_AFTER, Heartbeat
 from warrener.messages.hints import Members
 from warrener.runs import site_name
 
-from .folders import Folders
-from .limits import Limits
+from .folders import SiteFolders
+from .restraints import Restraints
 from .twins import Doubles
 from .workers import KnownWorker
 
@@ -50,8 +50,8 @@ class Fleet:
         self._closed: set[str] = set()
         self._open_hosts: dict[Lane, set[str]] = {}
         self._reckoned_at: datetime | None = None
-        self.limits = Limits()
-        self.folders = Folders()
+        self.restraints = Restraints()
+        self.folders = SiteFolders()
         self.doubles = Doubles()
 
     def __iter__(self) -> Iterator[KnownWorker]:
@@ -103,12 +103,13 @@ class Fleet:
             beat.withheld,
             beat.limit,
             isolates=beat.isolates,
+            outlives=beat.outlives,
             folder=beat.folder,
         )
         self._put(worker, known)
         self._restrain(worker, now)
         if worker.limit.slots != worker.obeys:
-            self.limits.doubted = True
+            self.restraints.doubted = True
         return True
 
     def _place_anew(self, site: str) -> None:
@@ -147,7 +148,7 @@ class Fleet:
         return self._closed - before
 
     def _restrain(self, worker: KnownWorker, now: datetime) -> None:
-        worker.limit = self.limits.of(worker, now, lambda one: self._is_alone(one, now))
+        worker.limit = self.restraints.of(worker, now, lambda one: self._is_alone(one, now))
         most = worker.whole if worker.limit.slots is None else min(worker.whole, worker.limit.slots)
         worker.slots = max(0, min(most, worker.whole - worker.withheld)) if worker.state == "up" else 0
 
@@ -161,10 +162,10 @@ class Fleet:
         """Return, for each lane, the hosts that could do its tasks."""
         found: dict[Lane, set[str]] = defaultdict(set)
         for worker in self:
-            penalty = self.limits.penalties.get(worker.host)
+            penalty = self.restraints.penalties.get(worker.host)
             able = worker.state == "up" and now - worker.seen_at < HEARD_FOR
             is_open = penalty is None or not penalty.quarantined(now)
-            if able and is_open and self.limits.drain_of(worker.name, worker.host) is None:
+            if able and is_open and self.restraints.drain_of(worker.name, worker.host, worker.lanes) is None:
                 for lane in worker.lanes:
                     found[lane].add(worker.host)
         return found

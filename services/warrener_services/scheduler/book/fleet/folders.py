@@ -21,7 +21,7 @@ def lasting(site: str, folder: str) -> str:
 
 
 @dataclass(slots=True)
-class Folders:
+class SiteFolders:
     """The folders of each site by their ids, with the time and host of each one's last heartbeat."""
 
     _seen: dict[str, dict[str, tuple[datetime, str]]] = field(default_factory=dict)

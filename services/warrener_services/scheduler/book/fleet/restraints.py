@@ -7,19 +7,20 @@ might tell a worker two limits in turn.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from datetime import datetime
 
+from warrener.lanes import Lane, target_of
 from warrener.messages.orders import Limit
-from warrener.rules.penalties import Penalty, slots_left
+from warrener.rules.fleet.penalties import Penalty, slots_left
 from warrener.store.restraints import Drain
 
 from .workers import NONE, KnownWorker
 
 
 @dataclass(slots=True)
-class Limits:
+class Restraints:
     """Drains by kind and name, penalties by host, as they were at the last look."""
 
     drains: dict[tuple[str, str], Drain] = field(default_factory=dict)
@@ -29,14 +30,20 @@ class Limits:
     """Whether a worker obeys a limit that we do not know: then look into the store before the time."""
     told: dict[str, tuple[int | None, datetime]] = field(default_factory=dict)
 
-    def drain_of(self, name: str, host: str) -> Drain | None:
-        return self.drains.get(("worker", name)) or self.drains.get(("host", host))
+    def drain_of(self, name: str, host: str, lanes: Iterable[Lane] = ()) -> Drain | None:
+        """Return the drain of a worker, of its host, or of the target whose lane it has."""
+        if not self.drains:
+            return None
+        targets = [("target", target) for lane in lanes if (target := target_of(lane)) is not None]
+        names = (("worker", name), ("host", host), *targets)
+        return next((self.drains[one] for one in names if one in self.drains), None)
 
     def of(self, worker: KnownWorker, now: datetime, alone: Callable[[KnownWorker], bool]) -> Limit:
         """Return the limit of a worker; `alone` tells whether no other host could do its work."""
-        drain = self.drain_of(worker.name, worker.host)
+        drain = self.drain_of(worker.name, worker.host, worker.lanes)
         if drain is not None:
-            return Limit(slots=0, reason=f"drained by {drain.by}" + (f": {drain.reason}" if drain.reason else ""))
+            what = "its target was paused" if drain.what == "target" else "drained"
+            return Limit(slots=0, reason=f"{what} by {drain.by}" + (f": {drain.reason}" if drain.reason else ""))
         penalty = self.penalties.get(worker.host)
         if penalty is None:
             return NONE

@@ -36,5 +36,6 @@ class KnownWorker:
     """The limit that the worker obeys, and the one that it should obey."""
     limit: Limit = NONE
     isolates: bool = False
+    outlives: bool = False
     folder: str = ""
     """The id of its site's folder."""

@@ -9,7 +9,7 @@ from warrener.errors import Cause
 from warrener.ids import RunId
 from warrener.kinds import Kind
 from warrener.messages.reports import Outcome
-from warrener.rules.penalties import FIRST
+from warrener.rules.fleet.penalties import FIRST
 
 
 def fail_at(rig: Rig, hand: Hand, runs: int, **report: Any) -> list[RunId]:

@@ -136,7 +136,7 @@ def test_what_a_host_was_to_do_goes_to_others_also_if_it_beats_meanwhile(rig: Ri
     rig.submit({"a": job(weight=2)})
     assert rig.routes[-1][0] == "worker.one"
     rig.drain("worker", "one")
-    rig.engine.book.fleet.limits.drains = {("worker", "one"): Drain("worker", "one", "anna", "", rig.now)}
+    rig.engine.book.fleet.restraints.drains = {("worker", "one"): Drain("worker", "one", "anna", "", rig.now)}
     rig.deliver(one.beat(), two.beat())
     rig.wait(seconds=2)
     assert rig.routes[-1][0] == "worker.two"

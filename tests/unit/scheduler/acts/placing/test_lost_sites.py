@@ -54,6 +54,27 @@ def test_a_run_waits_for_the_lost_site_where_something_of_it_is_done(rig: Rig) -
     assert rig.run(run).state == RunState.SUCCEEDED
 
 
+def test_a_run_that_begins_anew_leaves_a_lost_site(rig: Rig) -> None:
+    north, south = Hand("job-n", Kind.JOB, site="north"), Hand("job-s", Kind.JOB, site="south")
+    rig.hire(north, south)
+    run = rig.submit({"a": job(), "b": job(needs=["a"])})
+    rig.deliver(north.report(rig.grant(north, rig.take_order("a"))))
+    rig.grant(north, rig.take_order("b"))
+    rig.outlive(south)
+    for again, site in (("b", "north"), ("a", None)):
+        rig.do(
+            lambda tx, again=again: tx.write(
+                Changes(wanted=[Wish(run, "rerun", rig.now, None, f'{{"tasks":["{again}"]}}')])
+            )
+        )
+        rig.wait(seconds=2)
+        assert rig.run(run).site == site
+    rig.deliver(south.beat())
+    for task in ("a", "b"):
+        rig.deliver(south.report(rig.grant(south, rig.take_order(task))))
+    assert rig.run(run).state == RunState.SUCCEEDED
+
+
 def test_a_retried_run_goes_back_to_its_site(rig: Rig) -> None:
     north, south = Hand("job-n", Kind.JOB, site="north"), Hand("job-s", Kind.JOB, site="south")
     rig.hire(north, south)

@@ -96,3 +96,20 @@ def test_hosts_that_share_a_folder_share_runs(rig: Rig) -> None:
     rig.deliver(one.report(rig.grant(one, rig.take_order("b"))))
     assert rig.run(run).state == "succeeded"
     assert not [alert for alert in rig.alerts if alert.kind == "site-torn"]
+
+
+def test_a_run_begins_in_the_folder_of_a_worker_that_has_just_come_back(rig: Rig) -> None:
+    """Its first claim may come before its first heartbeat, which alone names the folder."""
+    one, two, reborn = Hand("one", Kind.JOB), Hand("two", Kind.JOB), Hand("two", Kind.JOB, boot="b2")
+    rig.hire(one, two)
+    rig.deliver(one.beat(folder="a1"), two.beat(folder="b2"))
+    run = rig.submit({"a": job(), "b": job(needs=["a"])})
+    rig.hands["two"] = reborn
+    rig.deliver(reborn.claim(order := rig.take_order("a")))
+    assert reborn.grants == []
+    rig.deliver(reborn.beat(folder="b2"))
+    assert rig.run(run).site == "local~b2"
+    rig.deliver(reborn.report(reborn.grants[0]))
+    rig.deliver(one.claim(rig.take_order("b")))
+    assert one.grants == []
+    assert order.task_name == "a"

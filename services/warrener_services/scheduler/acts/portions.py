@@ -1,0 +1,100 @@
+"""The portions of limits: schedulers share each limit, so that all of them together never exceed it.
+
+What moves a portion is written in one transaction at a time, so the sum of all portions is right at every moment:
+
+* A scheduler that takes shards also takes what their attempts use, in the same transaction.
+* One that has read its book declares what its own attempts use.
+* From time to time it asks for more, or gives back. It grows only into what nobody has.
+
+A task may take several limits. Its scheduler holds on to those with earlier names while a later one, which is idle, is
+on its way. Otherwise two schedulers could swap two limits for ever, and neither would have both.
+
+A tick that orders tasks with limits is fenced by all shards of its scheduler: one that has lost any of them orders
+nothing more before it has read its book again. While a shard has no owner, its attempts still count in the portion of
+its last one, so no portion shrinks. What they use is nobody's to take, not even that one's.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Mapping
+from datetime import timedelta
+
+from warrener.lanes import limits_in
+from warrener.rules.limits import Portion, bound_of, shared, uses_of
+from warrener.store import Transaction
+from warrener.store.limits import Standing, bounds_in
+from warrener_services.scheduler.book.limits import Limits
+from warrener_services.scheduler.tick.tick import Tick
+
+_LOOK_EVERY = timedelta(seconds=1)
+_NONE = Portion()
+
+
+def look_at_bounds(tick: Tick) -> None:
+    """Read the limits that people have set, if it is time."""
+    limits = tick.book.limits
+    if limits.looked_at is None or tick.now - limits.looked_at >= _LOOK_EVERY:
+        limits.looked_at = tick.now
+        limits.bound(bounds_in(tick.tx.limits))
+
+
+def trade(
+    tx: Transaction, scheduler: str, epochs: Mapping[int, int], asked: Mapping[str, tuple[Portion, int]]
+) -> dict[str, tuple[int, int]]:
+    """Change the portions of a scheduler; return, by limit, how much it may use now, and the size of its portion."""
+    tx.shards.fence(epochs)
+    tx.limits.turn()
+    shards = tx.shards.all()
+    owners, unowned = {row.owner for row in shards}, [row.shard for row in shards if row.owner is None]
+    left_behind = _used(tx.limits.in_flight(unowned) if unowned else ())
+    if None not in owners:
+        tx.limits.leave({owner for owner in owners if owner is not None})
+    bounds = bounds_in(tx.limits)
+    there = tx.limits.portions(asked)
+    new: dict[str, Portion] = {}
+    found: dict[str, tuple[int, int]] = {}
+    awaits = False  # whether a limit with a later name is about to come
+    for name, (own, kept) in sorted(asked.items(), reverse=True):
+        portions = dict(there.get(name, {}))
+        had = portions.pop(scheduler, _NONE)
+        own = own._replace(size=had.size, looks=had.looks)  # noqa: PLW2901 - with what the store knows of it
+        most = max(0, (bound_of(name, bounds) or 0) - left_behind[name])
+        share = shared(most, own, kept, list(portions.values()), holds=awaits)
+        awaits |= own.lacks and own.heaviest + sum(one.used for one in portions.values()) <= most
+        own = own._replace(size=share.size if None not in owners else max(share.size, had.size))  # noqa: PLW2901
+        new[name] = own._replace(looks=had.looks + 1 if own.lacks else 0)
+        found[name] = share.cap, own.size
+    tx.limits.keep(scheduler, new)
+    return found
+
+
+def inherit(tx: Transaction, scheduler: str, shards: Collection[int]) -> None:
+    """Add what the attempts of these shards use to the portions of the scheduler that takes them."""
+    if used := _used(tx.limits.in_flight(shards)):
+        tx.limits.turn()
+        had = tx.limits.of(scheduler)
+        more = {name: had.get(name, _NONE) for name in used}
+        tx.limits.keep(scheduler, {name: one._replace(size=one.size + used[name]) for name, one in more.items()})
+
+
+def declare(tx: Transaction, scheduler: str, limits: Limits) -> None:
+    """Make the portions of a scheduler what its attempts use, once its book was read."""
+    limits.bounds, had = bounds_in(tx.limits), tx.limits.of(scheduler)
+    if not had and not limits.used:
+        return
+    tx.limits.turn()
+    is_settled = all(row.owner is not None for row in tx.shards.all())
+    sizes = {name: limits.used[name] for name in had.keys() | limits.used.keys()}
+    if not is_settled:
+        sizes = {name: max(size, had.get(name, _NONE).size) for name, size in sizes.items()}
+    tx.limits.keep(scheduler, {name: Portion(size, limits.used[name]) for name, size in sizes.items()})
+    limits.caps = {name: limits.used[name] for name, size in sizes.items() if size}  # unused ones are to be given back
+
+
+def _used(standing: Collection[Standing]) -> Counter[str]:
+    used: Counter[str] = Counter()
+    for one in standing:
+        for name, weight in uses_of(limits_in(one.line)):
+            used[name] += weight * one.tasks
+    return used

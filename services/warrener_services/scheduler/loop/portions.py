@@ -1,0 +1,54 @@
+"""The portions of limits are kept up to date beside the ticks."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+
+from warrener.store import Store
+from warrener_services.scheduler.acts.portions import trade
+from warrener_services.scheduler.engine import Engine
+
+_EVERY_S = 1.0
+"""How often schedulers that share limits look whether to give back or take."""
+_SOON_S = 0.1
+
+
+class Portions:
+    """Keeps the portions of one scheduler up to date while it owns shards."""
+
+    def __init__(self, engine: Engine, store: Store, epochs: Mapping[int, int], news: Callable[[], object]) -> None:
+        """`news` is called after a change: tasks may begin."""
+        self._engine, self._store, self._epochs, self._news = engine, store, epochs, news
+        self._asked = asyncio.Event()
+
+    def ask(self) -> None:
+        """Ask for more soon."""
+        self._asked.set()
+
+    async def run(self) -> None:
+        """Take and give back until cancelled."""
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_EVERY_S):
+                    await self._asked.wait()
+            book = self._engine.book  # it may have been read meanwhile, with portions that nobody has asked for
+            shares = bool(book.peers.others and book.limits.caps)
+            if not shares and not self._asked.is_set():
+                continue
+            self._asked.clear()
+            gives_back = await self._trade()
+            await asyncio.sleep(_SOON_S if gives_back or not shares else _EVERY_S)
+
+    async def _trade(self) -> bool:
+        """Trade once; return whether something can be given back as soon as it is free."""
+        book = self._engine.book
+        asked, name = book.limits.asked(), book.peers.name
+        found = await self._store.transact(lambda tx: trade(tx, name, self._epochs, asked))
+        if self._engine.book is not book:
+            return False  # it was read anew, and has declared its portions
+        # While others know of it, they have to hear when nothing is wanted any more.
+        book.limits.caps = {one: cap for one, (cap, size) in found.items() if size or asked[one][0].wanted}
+        self._news()
+        return any(size > cap for cap, size in found.values())
