@@ -8,6 +8,7 @@ from typing import Any
 from rig import call
 
 ITEMS: list[list[int]] = [[1, 2, 3], [], [1]]
+ABORTING_EXIT = 3
 
 
 def workflow(chance: Random) -> dict[str, Any]:
@@ -15,7 +16,7 @@ def workflow(chance: Random) -> dict[str, Any]:
     inner: dict[str, Any] = {"tasks": {"w": call(), "v": call(needs=["w"])}}
     if chance.random() < 0.4:
         inner["tasks"]["m"] = call(for_each=[1, 2])
-    top: dict[str, Any] = {"workflow": "w", "workflows": {"in": inner}}
+    top: dict[str, Any] = {"workflow": "w", "params": {"p": 0}, "workflows": {"in": inner}}
     if chance.random() < 0.2:
         top["max_parallel"] = chance.randrange(1, 4)
     if chance.random() < 0.25:
@@ -38,15 +39,20 @@ def workflow(chance: Random) -> dict[str, Any]:
     return {**top, "tasks": tasks}
 
 
+def added(chance: Random, adder: str) -> dict[str, Any]:
+    """Draw the output of a task that adds tasks; another attempt may add others."""
+    forms = [call(), call(args={"p": "{{ params.p }}"}), call(for_each=[1, 2]), {"workflow": "in"}]
+    return {"tasks": {f"{adder}-{name}": chance.choice(forms) for name in chance.sample("abc", chance.randrange(3))}}
+
+
 def _task(chance: Random, n: int, earlier: dict[str, Any]) -> tuple[str, dict[str, Any]]:
-    needs = [
-        _need(chance, name) for name in chance.sample([*earlier], min(len(earlier), chance.choice([0, 1, 1, 2, 3])))
-    ]
+    needed = chance.sample([*earlier], min(len(earlier), chance.choice([0, 1, 1, 2, 3])))
+    needs = [_need(chance, name, earlier[name]) for name in needed]
     kind = chance.random()
     if kind < 0.12:
         cases = {"on": str(chance.randrange(3)), "cases": {"0": "a", "1": "b"}, "default": "b"}
         return f"s{n}", {"switch": cases, "needs": needs}
-    task: dict[str, Any] = {"workflow": "in"} if kind < 0.27 else call()
+    task: dict[str, Any] = {"workflow": "in"} if kind < 0.27 else call(args=_perhaps(chance, 0.5, p="{{ params.p }}"))
     maps = [name for name, one in earlier.items() if "for_each" in one or _is_chained(one)]
     if maps and chance.random() < 0.35:
         followed = chance.choice(maps)
@@ -57,8 +63,12 @@ def _task(chance: Random, n: int, earlier: dict[str, Any]) -> tuple[str, dict[st
             chance, 0.3, max_parallel=1, tolerate=1, on_failure="fail_fast"
         )
         task |= _perhaps(chance, 0.2, when="item != 2")
+    elif "call" in task and chance.random() < 0.2:
+        task["adds"] = task["call"]["args"]["adds"] = True
     elif "call" in task:
         task |= _perhaps(chance, 0.1, repeat={"max": 2}, approve={"timeout": "4s", "default": "approve"})
+    if "call" in task:
+        task |= _perhaps(chance, 0.15, abort_on={"exit": ABORTING_EXIT, "as": chance.choice(["failed", "succeeded"])})
     task |= _perhaps(chance, 0.2, retry={"count": 1, "delay": "1s"}, allow_failure=True, delay="3s")
     if any(isinstance(need, dict) and need.get("on") in ("failed", "done") for need in needs):
         task |= _perhaps(chance, 0.5, recovers=True)
@@ -67,7 +77,9 @@ def _task(chance: Random, n: int, earlier: dict[str, Any]) -> tuple[str, dict[st
     return f"t{n}", {**task, "needs": needs}
 
 
-def _need(chance: Random, name: str) -> str | dict[str, Any]:
+def _need(chance: Random, name: str, task: dict[str, Any]) -> str | dict[str, Any]:
+    if "adds" in task and chance.random() < 0.5:
+        return {"task": name, "with_added": True}
     if name.startswith("s"):
         return {"task": name, "case": chance.choice(["a", "b"])}
     on = chance.choices([None, "failed", "done", "skipped"], [60, 15, 20, 5])[0]

@@ -89,6 +89,8 @@ class LoopClock:
 class Scripted:
     """A performer that does what the test says: `acts[n]` is awaited for task n."""
 
+    leased = True
+
     def __init__(self, kind: Kind = Kind.JOB) -> None:
         self.kind = kind
         self.acts: dict[int, Callable[[Assignment], Awaitable[Any]]] = {}

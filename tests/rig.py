@@ -10,6 +10,7 @@ from datetime import UTC, datetime, timedelta
 from functools import cache
 from random import Random
 from typing import Any, Literal, TypeVar
+from weakref import finalize
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -42,6 +43,7 @@ from warrener.values.json_text import compact
 from warrener.workflows.definition import Definition
 from warrener.workflows.submission import definition_row, make_run
 from warrener_services.scheduler.acts.flow import going_on, intents
+from warrener_services.scheduler.acts.portions import trade
 from warrener_services.scheduler.engine import Effects, Engine
 from warrener_services.scheduler.tick.terms import Terms
 
@@ -80,9 +82,9 @@ def memory_engine() -> SqlEngine:
 
 
 @contextmanager
-def memory_store() -> Iterator[SqlStore]:
-    """Lend a store over an empty SQLite database in memory."""
-    engine = memory_engine()
+def memory_store(shards: int | None = None) -> Iterator[SqlStore]:
+    """Lend a store over an empty SQLite database in memory; with `shards`, it has its tables."""
+    engine = memory_engine() if shards is None else migrated_engine(shards)
     try:
         yield SqlStore(Inline(engine))
     finally:
@@ -144,6 +146,7 @@ class Hand:
         self.stops: list[Stop] = []
         self.extended: list[AttemptRef] = []
         self.limits: list[Limit] = []
+        self.proof: str | None = None
         self._numbers = itertools.count(1)
 
     @property
@@ -155,6 +158,7 @@ class Hand:
         self.receipts += answers.receipts
         self.stops += answers.stops
         if answers.boot == self.boot:
+            self.proof = answers.proof or self.proof
             self.limits += [answers.limit] if answers.limit else []
             self.grants += answers.grants
             self.refusals += [(refusal.ref, refusal.reason) for refusal in answers.refusals]
@@ -194,6 +198,7 @@ class Rig:
         self.terms = Terms(keys, shards, LEASE, ORDER_TIMEOUT, rng)
         self.now = START
         self._database = migrated_engine(shards)
+        finalize(self, self._database.dispose)  # however the test ends
         self.store = SqlStore(Inline(self._database))
         self.engine = Engine(self.terms)
         self.engine.book.peers.name = "scheduler-a"
@@ -212,9 +217,6 @@ class Rig:
         self._replies: dict[str, Accepted] = {}
         self._numbers = itertools.count(1)
         self.own()
-
-    def close(self) -> None:
-        self._database.dispose()
 
     # ── the owner ────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -260,7 +262,18 @@ class Rig:
             self.deliver(*(hand.beat() for hand in called))
         if effects.put_off:
             self.deliver(*effects.put_off)
+        if effects.is_short:
+            self.trade()
         return effects
+
+    def trade(self) -> None:
+        """Ask for more of the limits that tasks wait for, as the program beside the ticks does."""
+        limits, name = self.engine.book.limits, self.engine.book.peers.name
+        asked = limits.asked()
+        found = self.do(lambda tx: trade(tx, name, self.epochs, asked))
+        before, limits.caps = limits.caps, {one: cap for one, (cap, _) in found.items()}
+        if limits.caps != before:
+            self.deliver()
 
     def _tick(self, tx: Transaction, deliveries: list[Delivery], sent: list[str]) -> tuple[Effects, Changes]:
         effects, changes = self.engine.tick(tx, deliveries, sent, self.now)
@@ -370,7 +383,7 @@ class Rig:
             self.wait(seconds=DEAD_S / 4)
             self.deliver(hand.beat())
 
-    def drain(self, what: Literal["worker", "host"], name: str, reason: str = "") -> None:
+    def drain(self, what: Literal["worker", "host", "target"], name: str, reason: str = "") -> None:
         self.do(lambda tx: tx.restraints.drain(Drain(what, name, "anna", reason, self.now)))
 
     # ── what the store has ───────────────────────────────────────────────────────────────────────────────────
@@ -437,7 +450,7 @@ def _check_ready(book: Any, rows: dict[TaskRef, TaskRow]) -> None:
     for ref, mine in book.ready.items():
         assert (mine.state, mine.level, mine.ready_at) == (State.READY, rows[ref].level, rows[ref].ready_at)
     for ref, row in rows.items():
-        window = book.windows[row.lane]
+        window = book.windows[row.line]
         assert (ref in window) == (ref in book.ready)
         assert ref in window or window._spilled
 

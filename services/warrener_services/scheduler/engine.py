@@ -36,6 +36,7 @@ from .acts.parts import write_part
 from .acts.placing.demand import tell
 from .acts.placing.lost_sites import leave_lost_sites
 from .acts.placing.release import release
+from .acts.portions import declare
 from .acts.reports import dismiss, on_reports
 from .acts.store_news import is_time, lift, look_around, refill, try_again
 from .acts.submissions import on_submit
@@ -78,6 +79,9 @@ class Effects:
     loose: list[Message] = field(default_factory=list)
     large: list[RunId] = field(default_factory=list)  # runs to be planned beside the ticks
     put_off: list[Delivery] = field(default_factory=list)  # submissions that wait for the next tick
+    is_short: bool = False
+    """Whether tasks wait for a limit of which other schedulers may have some."""
+    halfway: Sequence[str] = ()  # the crash points behind this commit
 
 
 class Engine:
@@ -116,6 +120,7 @@ class Engine:
                 self.book.leases[row.ref] = now + self._terms.lease_of(row) + LEASE_MARGIN
             elif row.state is State.ORDERED:
                 self.book.leases[row.ref] = _order_ends_at(row, old, now, self._terms.order_timeout)
+        declare(tx, self.book.peers.name, self.book.limits)
         self._pull_back(tx, now)
         self._leave_out(tx, now)
         self.book.lost.again()
@@ -190,7 +195,9 @@ class Engine:
         tell(tick)
         self._leave_out(tx, now)
         changes = tick.close(sent)
-        return Effects([message for _, message in tick.out.posted], tick.out.loose, tick.runs.large, put_off), changes
+        posted = [message for _, message in tick.out.posted]
+        halfway = [*tick.runs.halfway, "scheduler.wished"] if changes.wanted else tick.runs.halfway
+        return Effects(posted, tick.out.loose, tick.runs.large, put_off, self.book.limits.is_short, halfway), changes
 
     def _leave_out(self, tx: Transaction, now: datetime) -> None:
         """Leave the rows aside that the store could not read."""

@@ -24,7 +24,7 @@ from warrener.store.intents import What, Wish
 
 _SEEDS = range(int(os.environ.get("TEST_COURSES", "2000")))
 _PATIENCE = 400
-_WISHES: tuple[What, ...] = ("cancel", "pause", "resume", "rerun", "rerun", "skip")
+_WISHES: tuple[What, ...] = ("cancel", "pause", "resume", "rerun", "rerun", "skip", "change")
 
 
 class Course:
@@ -57,7 +57,10 @@ class Course:
         if order.ref in {stop.ref for stop in self._caller.stops}:
             self._rig.deliver(self._caller.report(order, Outcome.CANCELLED, cause=Cause.CANCELLED))
         elif self._chance.random() < self.fails:
-            self._rig.deliver(self._caller.report(order, Outcome.FAILED, cause=Cause.ERROR, message="no"))
+            code = self._chance.choice([1, courses.ABORTING_EXIT])
+            self._rig.deliver(self._caller.report(order, Outcome.FAILED, cause=Cause.EXIT, exit_code=code))
+        elif "adds" in order.body.get("args", ()):
+            self._rig.deliver(self._caller.report(order, output=courses.added(self._chance, order.task_name)))
         else:
             self._rig.deliver(self._caller.report(order, output=1))
         return True
@@ -72,6 +75,10 @@ class Course:
         name = self._chance.choice([*self._rig.states(run)])
         if what == "skip" or (what == "rerun" and self._chance.random() < 0.6):
             self.want(run, what, tasks=[name], cancel=True, succeeded=self._chance.random() < 0.5)
+        elif what == "change":
+            new = self._chance.choice([{"params": {"p": len(self.done) + 1}}, {"priority": self._chance.randrange(10)}])
+            digest = self._rig.run(run).digest
+            self.want(run, what, digest=digest, was={"digest": digest}, **new)
         else:
             self.want(run, what)
 
@@ -122,10 +129,10 @@ def test_every_run_ends_and_succeeds_once_nothing_fails(seed: int, monkeypatch: 
                 course.meddle(run)
         course.want(run, "resume")
         state, course.fails = course.end(run), 0
-        for again in ({}, {}, {"tasks": [*rig.states(run)]}):  # the last one for what was passed over
+        written = [name for name in rig.states(run) if "[" not in name]  # a map may have other items by now
+        for again in ({}, {}, {"tasks": written}):  # the last one for what was passed over
             if state != RunState.SUCCEEDED:
                 course.want(run, "rerun", **again)
                 state = course.end(run)
         assert state == RunState.SUCCEEDED, (course.done, rig.states(run))
         rig.check()
-    rig.close()

@@ -60,12 +60,8 @@ class SchedulerMachine(RuleBasedStateMachine):
         self.rig.hire(*self.crew[:4])
 
     def teardown(self) -> None:
-        if not hasattr(self, "rig"):
-            return
-        try:
+        if hasattr(self, "rig"):
             self._drain()
-        finally:
-            self.rig.close()
 
     # ── what may happen ──────────────────────────────────────────────────────────────────────────────────────
 

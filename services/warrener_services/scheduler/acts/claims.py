@@ -7,13 +7,14 @@ from datetime import timedelta
 
 from warrener.errors import Cause
 from warrener.ids import shard_of
-from warrener.kinds import SITE_BOUND, Kind
+from warrener.lanes import BOUND
 from warrener.messages.heartbeats import RollCall
 from warrener.messages.orders import Grant, Refusal
 from warrener.messages.reports import Claim, Claims
 from warrener.runs import site_name
 from warrener.states import HELD, Move, State
 from warrener.store.tasks import TaskRow
+from warrener.workflows.fields.policy import is_said
 from warrener_services.scheduler.book.fleet.early import PATIENCE
 from warrener_services.scheduler.book.fleet.folders import lasting
 from warrener_services.scheduler.book.fleet.workers import KnownWorker
@@ -45,11 +46,16 @@ def on_claims(tick: Tick, message: Claims, *, heard: bool = False) -> None:
 
 
 def _may_have_changed(tick: Tick, worker: KnownWorker, message: Claims) -> bool:
-    """Tell whether a later life of a worker sent the claim, for a lane or site that the last heartbeat did not name."""
+    """Tell whether a later life of a worker sent the claim, for a lane, site or folder that may be new.
+
+    Only heartbeats name the folder where a run then works.
+    """
     if message.boot <= worker.boot:
         return False
     rows = (tick.book.in_flight.get(claim.task) for claim in message.claims)
-    return any(row is not None and not _serves(worker, row, message) for row in rows)
+    return any(
+        row is not None and (not _serves(worker, row, message) or (row.lane in BOUND and worker.folder)) for row in rows
+    )
 
 
 def _serves(worker: KnownWorker, row: TaskRow, message: Claims) -> bool:
@@ -110,7 +116,7 @@ def _refusal(tick: Tick, worker: KnownWorker, message: Claims, claim: Claim) -> 
         return "cancelled"
     if row.worker not in (None, message.worker):
         return "it was meant for another worker"
-    drain = tick.book.fleet.limits.drain_of(worker.name, worker.host)
+    drain = tick.book.fleet.restraints.drain_of(worker.name, worker.host, worker.lanes)
     if claim.token is None and drain is not None:
         _place_soon(tick, row)
         return f"{message.worker} is drained by {drain.by}"
@@ -124,7 +130,7 @@ def _refusal(tick: Tick, worker: KnownWorker, message: Claims, claim: Claim) -> 
 
 def site_of(tick: Tick, row: TaskRow) -> str | None:
     """Return the place that a task is bound to, because its run works there; None if any place will do."""
-    place = tick.book.sites.get(row.run) if Kind(row.kind) in SITE_BOUND else None
+    place = tick.book.sites.get(row.run) if row.lane in BOUND else None
     return None if place is None else tick.book.fleet.folders.called(place)
 
 
@@ -133,7 +139,7 @@ def may_be_taken(tick: Tick, row: TaskRow) -> bool:
     worker = tick.book.fleet.get(row.worker or "")
     if worker is None:
         return True
-    drained = tick.book.fleet.limits.drain_of(worker.name, worker.host) is not None
+    drained = tick.book.fleet.restraints.drain_of(worker.name, worker.host, worker.lanes) is not None
     return not drained and site_of(tick, row) in (None, worker.site)
 
 
@@ -160,10 +166,13 @@ def _grant(tick: Tick, row: TaskRow, message: Claims) -> None:
     due_at = tick.now + tick.terms.lease_of(row) + LEASE_MARGIN
     tick.book.leases.pop(row.ref, None)  # the time that a new owner gave the order
     tick.book.fleet.claimed(message.worker)
+    worker = tick.book.fleet.get(message.worker)
+    outlives = worker is not None and worker.outlives
+    if outlives != is_said(row.policy, "outlives"):
+        tick.say(row, "outlives", outlives)
     tick.move(row, Move.GRANT, worker=message.worker, boot=message.boot, started_at=tick.now, due_at=due_at)
-    if Kind(row.kind) in SITE_BOUND and row.run not in tick.book.sites:
+    if row.lane in BOUND and row.run not in tick.book.sites:
         run = tick.runs.get(row.run)
         if run is not None:
-            worker = tick.book.fleet.get(message.worker)
             folder = worker.folder if worker is not None and worker.boot == message.boot else ""
             run.site = tick.book.sites[row.run] = sys.intern(lasting(message.site, folder))  # few texts, for many runs

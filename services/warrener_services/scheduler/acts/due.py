@@ -17,9 +17,11 @@ from warrener.values.json_text import compact
 from warrener.workflows.fields.params import fill_params, read_params
 from warrener.workflows.fields.policy import policy_of
 from warrener.workflows.packed import asked_of
+from warrener.workflows.throttles import works_within
 from warrener_services.scheduler.tick.tick import Tick
 
 from .claims import may_be_taken
+from .flow.children import time_out_child
 from .flow.repeating import APPROVED
 from .flow.successors import stand_in_line
 from .hosts.losses import place_lost
@@ -29,6 +31,7 @@ from .placing.parcels import order_again
 from .placing.room import REPEATED, waits_for_room
 from .reports import fail
 
+_HELD = {"hold": "it is held, as on_lost says", "retry": "its job goes on at its target"}
 _GOES_ON = timedelta(seconds=5)
 
 
@@ -44,6 +47,8 @@ def on_due(tick: Tick, loaded: TaskRow) -> None:
     match row.state:
         case State.WAITING:
             stand_in_line(tick, row)
+        case State.DEFERRED if works_within(row):
+            time_out_child(tick, row)
         case State.DEFERRED:
             _unanswered(tick, row)
         case State.READY:
@@ -120,19 +125,19 @@ def _awaited(tick: Tick, row: TaskRow) -> bool:
 def _lease(tick: Tick, row: TaskRow) -> None:
     if _extended(tick, row):
         return
-    on_lost = policy_of(row.policy).on_lost
-    if on_lost == "retry":
+    policy = policy_of(row.policy)
+    if policy.on_lost == "retry" and not policy.outlives:
         note_silence(tick, row.attempt_ref)
         if not is_dead(tick, row) or not note_death(tick, row):
             place_lost(tick, row)
             tick.adrift.add(row.run)
-    elif on_lost == "fail":
+    elif policy.on_lost == "fail":
         tick.move(row, Move.FAIL, cause=Cause.LOST, message=_lost(row))
     elif row.state is State.RUNNING:
-        tick.move(row, Move.LOSE, due_at=None, message=f"{_lost(row)}; it is held, as on_lost says")
+        tick.move(row, Move.LOSE, due_at=None, message=f"{_lost(row)}; {_HELD[policy.on_lost]}")
     else:
         tick.note(row)
-        row.due_at, row.message = None, f"{_lost(row)}; it is held, as on_lost says"
+        row.due_at, row.message = None, f"{_lost(row)}; {_HELD[policy.on_lost]}"
 
 
 def _cancelling(tick: Tick, row: TaskRow) -> None:

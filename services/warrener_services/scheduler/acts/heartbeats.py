@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 
 from warrener.errors import Cause
-from warrener.ids import shard_of
+from warrener.ids import NO_ATTEMPT, shard_of
 from warrener.lanes import Lane, app_of
 from warrener.messages.heartbeats import EndedLife, Heartbeat, Held
 from warrener.messages.hints import Members
@@ -96,9 +96,11 @@ def _hear(tick: Tick, beat: Heartbeat) -> None:
     """Take in the words of a worker about itself and its lanes."""
     fleet = tick.book.fleet
     known = fleet.hear(beat, tick.now)
+    if beat.unproved:
+        tick.out.tell(beat.worker, beat.boot).proof = tick.terms.keys.claims.token(NO_ATTEMPT, beat.worker, beat.boot)
     if beat.folder and (alert := fleet.folders.news(beat.site)) is not None:
         tick.alert(alert)
-    if fleet.limits.doubted:
+    if fleet.restraints.doubted:
         tick.book.look_by(tick.now)
     if beat.boot in tick.book.dead:
         heard_again(tick, beat.boot)
@@ -123,6 +125,7 @@ def _end_lives(tick: Tick, beat: Heartbeat) -> None:
     if not over:
         return
     listed = {held.task for held in beat.attempts}
+    is_harmless = beat.outlives or beat.state == "leaving"  # no worker dies of a job that runs elsewhere
     for row in list(tick.book.in_flight.values()):
         if row.worker != beat.worker or row.boot not in over or row.ref in listed:
             continue
@@ -130,7 +133,7 @@ def _end_lives(tick: Tick, beat: Heartbeat) -> None:
             tick.move(row, Move.CONFIRM_CANCEL, cause=Cause.CANCELLED)
         elif row.state not in HELD or policy_of(row.policy).on_lost != "retry":
             continue
-        elif beat.state == "leaving" or over[row.boot].planned or not note_death(tick, row):
+        elif is_harmless or over[row.boot].planned or not note_death(tick, row):
             place_lost(tick, row)
 
 

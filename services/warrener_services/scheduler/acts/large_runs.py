@@ -13,6 +13,7 @@ from datetime import datetime, timedelta
 
 from warrener.errors import InvalidWorkflow
 from warrener.ids import RunId
+from warrener.rules.behind import all_behind, successors_of
 from warrener.rules.ordering import NEVER, level_of
 from warrener.rules.upward_rank import upward_ranks
 from warrener.runs import RunState
@@ -24,6 +25,8 @@ from warrener.store.tasks import TaskRow
 from warrener.workflows.definition import Definition
 from warrener.workflows.planning import Plan, TaskPlan
 from warrener.workflows.submission import facts_of
+from warrener.workflows.targets_file.described import NO_FILE, NOTHING, Described, holding
+from warrener.workflows.targets_file.fitting import fitted
 from warrener_services.scheduler.book.growths import PlanPart, RefusedPlan
 from warrener_services.scheduler.book.history import MAX_TASKS_OF_ONE
 
@@ -57,7 +60,9 @@ class NewRun:
             return ()
         there = tx.tasks.numbers(run.id) if run.tasks else frozenset[int]()
         means_s = tx.run_times.of(run.workflow, MAX_TASKS_OF_ONE)
-        return _cut_or_refused(Whole(run, definition, means_s, there, self.now))
+        above = tx.tasks.load([run.works_for] if run.works_for else [])
+        by = min((row.deadline_at for row in above.values()), default=NEVER)
+        return _cut_or_refused(Whole(run, definition, means_s, there, self.now, holding(tx, NO_FILE).described, by))
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +77,9 @@ class Whole:
     means_s: Mapping[str, float]
     there: Collection[int]
     now: datetime
+    described: Described = NOTHING
+    by: datetime = NEVER
+    """The deadline of the task that the run works for."""
 
 
 def is_large(plan: Plan) -> bool:
@@ -83,10 +91,14 @@ def cut(whole: Whole) -> Iterator[PlanPart]:
     """Plan a run and cut it; raises InvalidWorkflow."""
     run = whole.run
     plan = Definition.accepted(whole.definition).plan(json.loads(run.params), run=facts_of(run))
+    plan = fitted(plan, whole.described)
     needs = [task.needs for task in plan.tasks]
-    followers = _followers(needs)
+    followers = successors_of(needs)
     paths_s = upward_ranks(needs, [_expected_s(task, whole.means_s) for task in plan.tasks])
     missing = [n for n in _behind_followers(needs, followers) if n not in whole.there]
+    # Closing tasks have to be there when all others have ended, and all tasks when one of them adds more.
+    late = all_behind((task.n for task in plan.tasks if task.policy.adds), needs.__getitem__)
+    missing.sort(key=lambda n: (not plan.tasks[n].policy.closes, n in late))
     end = 0
     while True:
         begin, rows, size = end, 0, 0
@@ -98,21 +110,13 @@ def cut(whole: Whole) -> Iterator[PlanPart]:
         some = missing[begin:end]
         yield PlanPart(
             len(plan.tasks),
-            [task_row(run, plan.tasks[n], len(followers[n]), paths_s[n], whole.now) for n in some],
+            [task_row(run, plan.tasks[n], len(followers[n]), paths_s[n], whole.now, by=whole.by) for n in some],
             [(run.id, n, follower, plan.tasks[follower].conditions.get(n)) for n in some for follower in followers[n]],
             [item for n in some for item in items_rows(run, plan.tasks[n])],
             last=end == len(missing),
         )
         if end == len(missing):
             return
-
-
-def _followers(needs: Sequence[Sequence[int]]) -> list[list[int]]:
-    followers: list[list[int]] = [[] for _ in needs]
-    for n, own in enumerate(needs):
-        for upstream in own:
-            followers[upstream].append(n)
-    return followers
 
 
 def _behind_followers(needs: Sequence[Sequence[int]], followers: Sequence[Sequence[int]]) -> Iterator[int]:
@@ -132,15 +136,15 @@ def _expected_s(task: TaskPlan, means_s: Mapping[str, float]) -> float:
     return means_s.get(task.name, UNKNOWN_S) if task.policy.expect_s is None else task.policy.expect_s
 
 
-def task_row(run: RunRow, task: TaskPlan, fanout: int, path_s: float, now: datetime) -> TaskRow:
-    """Return a task as a row of the store; `followers` counts its successors."""
+def task_row(run: RunRow, task: TaskPlan, fanout: int, path_s: float, now: datetime, *, by: datetime) -> TaskRow:
+    """Return a task as a row of the store. `fanout` counts its successors; `by` is the latest deadline it can have."""
     deadline_s = task.policy.deadline_s
     return TaskRow(
         run=run.id, n=task.n, shard=run.shard, name=task.name, kind=task.kind.value, lane=task.lane,
         workflow=run.workflow, section=task.text,
         templated=task.templated, policy=task.policy_text,
         priority=task.priority, weight=task.weight,
-        deadline_at=NEVER if deadline_s is None else now + timedelta(seconds=deadline_s),
+        deadline_at=by if deadline_s is None else min(by, now + timedelta(seconds=deadline_s)),
         fanout=fanout, state=State.WAITING, unmet=len(task.needs) + task.policy.closes, level=level_of(task.priority),
         minus_path_s=-path_s, project=run.project,
     )  # fmt: skip

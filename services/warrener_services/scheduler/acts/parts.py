@@ -25,4 +25,6 @@ def write_part(tick: Tick) -> None:
         del tick.book.growths[run_id]
         if growth.intent is not None:
             tick.changes.done.append(growth.intent.id)
+    else:
+        tick.runs.halfway.append("scheduler.half-written" if growth.intent is None else "scheduler.half-reopened")
     tick.book.look_by(tick.now)  # the next part may be there already

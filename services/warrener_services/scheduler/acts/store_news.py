@@ -15,8 +15,9 @@ from warrener_services.scheduler.tick.tick import Tick
 
 from .due import on_due
 from .flow import intents
-from .hosts.restraints import look_at_limits
+from .hosts.restraints import look_at_restraints
 from .hosts.silence import notice_silence
+from .portions import look_at_bounds
 from .submissions import take_up
 
 T = TypeVar("T")
@@ -27,6 +28,8 @@ LIFTED_A_LOOK = 2_000
 """How many tasks age lifts at a look. More: longer ticks; fewer: a long line is lifted late."""
 MOST_PARKED, MOST_PARKED_BYTES = 10_000, 256 * 1024 * 1024
 """How many parked messages are kept, and how large they may be together. The oldest go first."""
+_FILLED_A_TICK = 200
+"""How many windows a tick fills: there may be one for each limit, and a scheduler begins with all of them empty."""
 _LIMIT = 500
 _DUE = 100
 """How many due tasks a tick takes. Otherwise 10,000 leases that are extended together would delay a submission."""
@@ -47,7 +50,8 @@ def look_around(tick: Tick) -> None:
     if book.has_parked:
         tick.tx.evidence.trim_parked(MOST_PARKED, MOST_PARKED_BYTES)
         book.has_parked = False
-    look_at_limits(tick)
+    look_at_restraints(tick)
+    look_at_bounds(tick)
     notice_silence(tick)
     limit = _LIMIT + len(book.aside)  # rows that were left aside must not hide the rows behind them
     accepted = tick.tx.runs.accepted(book.epochs, limit)
@@ -64,7 +68,7 @@ def look_around(tick: Tick) -> None:
             tick.changes.done.append(intent.id)
         else:
             begun.add(intent.run)
-            book.look_at = tick.now
+            tick.runs.halfway.append("scheduler.intent-begun")
     due_limit = _DUE + len(book.aside)
     due = tick.tx.tasks.due(book.epochs, tick.now, due_limit)
     for row in _each(tick, sound(book, due, tick.now), lambda row: row.ref):
@@ -98,14 +102,16 @@ def try_again(tick: Tick) -> None:
 
 
 def refill(tick: Tick) -> None:
-    """Fill windows that run low from the store."""
-    for lane, window in tick.book.windows.items():
-        if window.low:
-            stored = tick.tx.tasks.ready(tick.book.epochs, lane, CAPACITY)
-            rows = [_known(tick, row) for row in sound(tick.book, stored, tick.now)]
-            for gone in window.refill(rows, max(1, CAPACITY - len(stored) + len(rows))):
-                tick.book.ready.pop(gone.ref, None)
-            tick.book.ready.update((row.ref, row) for row in rows)
+    """Fill windows that run low from the store; of very many, the others in the next ticks."""
+    low = [(lane, window) for lane, window in tick.book.windows.items() if window.low]
+    if len(low) > _FILLED_A_TICK:
+        tick.book.look_by(tick.now)
+    for lane, window in low[:_FILLED_A_TICK]:
+        stored = tick.tx.tasks.ready(tick.book.epochs, lane, CAPACITY)
+        rows = [_known(tick, row) for row in sound(tick.book, stored, tick.now)]
+        for gone in window.refill(rows, max(1, CAPACITY - len(stored) + len(rows))):
+            tick.book.ready.pop(gone.ref, None)
+        tick.book.ready.update((row.ref, row) for row in rows)
 
 
 def _known(tick: Tick, loaded: TaskRow) -> TaskRow:

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Sequence
+from datetime import datetime
 
 import structlog
 from pydantic_core import to_json
@@ -17,7 +19,10 @@ from warrener.broker import Delivery
 from warrener.errors import InvalidMessage, InvalidWorkflow
 from warrener.ids import RunKey
 from warrener.messages.submissions import MOST_RUNS, Acceptance, RunRequest, Submit
+from warrener.rules.limits import unknown
+from warrener.rules.ordering import NEVER
 from warrener.runs import RunMove, RunState
+from warrener.store.limits import bounds_in
 from warrener.store.runs import RunRow, marks_of
 from warrener.workflows.definition import Definition
 from warrener.workflows.planning import Plan
@@ -71,6 +76,7 @@ def on_submit(tick: Tick, message: Submit) -> list[Acceptance]:
         return [Acceptance(key=run.key, problems=[_TOO_COSTLY]) for run in message.runs]
     try:
         definition = Definition.read(text)
+        misfits = [*tick.wrong_within(definition), *_unknown_limits(tick, definition)]
     except InvalidWorkflow as error:
         tick.planning += _A_CHARACTER * len(text)
         # Of many runs, only the first result has all problems: a thousand sentences for each would be too much.
@@ -79,24 +85,38 @@ def on_submit(tick: Tick, message: Submit) -> list[Acceptance]:
             for n, run in enumerate(message.runs)
         ]
     planner = Planner(definition)
-    results = [_accept(tick, message.owner, definition, planner, request) for request in message.runs]
+    results = [_accept(tick, message.owner, definition, planner, request, misfits) for request in message.runs]
     tick.planning += _A_CHARACTER * len(text) + planner.done
     if any(result.new and result.run for result in results):
         tick.runs.define(definition)
     return results
 
 
-def _accept(tick: Tick, owner: str, definition: Definition, planner: Planner, request: RunRequest) -> Acceptance:
+def _unknown_limits(tick: Tick, definition: Definition) -> list[str]:
+    """Return the problems of limits that nobody has set, as far as the store knows now."""
+    names = definition.limits
+    if names and unknown(names, tick.book.limits.bounds):
+        tick.book.limits.bound(bounds_in(tick.tx.limits))
+        return unknown(names, tick.book.limits.bounds)
+    return []
+
+
+def _accept(  # noqa: PLR0917 - what a submission says once, and what it says of each run
+    tick: Tick, owner: str, definition: Definition, planner: Planner, request: RunRequest, misfits: Sequence[str]
+) -> Acceptance:
     known = tick.runs.known(RunKey(owner, request.key))
     if known is not None:
         return Acceptance(key=request.key, run=known.id, new=False, state=known.state)
+    if misfits:
+        return Acceptance(key=request.key, problems=list(misfits))
     run = make_run(owner, definition, request, now=tick.now, shards=tick.terms.shards, rng=tick.terms.rng)
     try:
-        plan = planner.plan(run, request.params)
+        plan = tick.fitted(planner.plan(run, request.params))
     except InvalidWorkflow as error:
         return Acceptance(key=request.key, problems=list(error.problems))
     tick.runs.add(run)
-    tick.changes.marks += marks_of(run.id, request.tags, request.note)
+    if request.tags or request.note:
+        tick.changes.marks += marks_of(run.id, request.tags, request.note)
     if not tick.book.owns(run.shard):
         tick.out.wake(run.shard)
     elif tick.full:
@@ -120,8 +140,8 @@ def take_up(tick: Tick, loaded: RunRow, text: str | None) -> None:
         return
     work = Effort()
     try:
-        plan = Definition.accepted(text).plan(json.loads(run.params), run=facts_of(run), work=work)
-    except InvalidWorkflow as error:  # a program of another version accepted the run
+        plan = tick.fitted(Definition.accepted(text).plan(json.loads(run.params), run=facts_of(run), work=work))
+    except InvalidWorkflow as error:  # another version of a program, or of the targets file, accepted the run
         _refuse(tick, run, str(error))
         return
     finally:
@@ -146,10 +166,17 @@ def expand(tick: Tick, run: RunRow, plan: Plan) -> None:
     needs = [(run.id, need, task.n, task.conditions.get(need)) for task in plan.tasks for need in task.needs]
     for _, upstream, _, _ in needs:
         fanout[upstream] += 1
-    paths_s = longest_paths(tick, plan)
-    rows = [task_row(run, task, fanout[task.n], paths_s[task.n], tick.now) for task in plan.tasks]
+    paths_s, by = longest_paths(tick, plan), deadline_above(tick, run)
+    rows = [task_row(run, task, fanout[task.n], paths_s[task.n], tick.now, by=by) for task in plan.tasks]
     tick.changes.new_items.extend(item for task in plan.tasks if task.items for item in items_rows(run, task))
     tick.expand(run, rows, needs)
+
+
+def deadline_above(tick: Tick, run: RunRow) -> datetime:
+    """Return the deadline of the task that a run works for; NEVER if there is none."""
+    ref = run.works_for
+    row = None if ref is None else tick.recent(ref) or tick.tx.tasks.load([ref]).get(ref)
+    return NEVER if row is None else row.deadline_at
 
 
 def write_new_tasks(tick: Tick, run: RunRow, part: PlanPart | RefusedPlan) -> bool:

@@ -25,6 +25,8 @@ from warrener.store.evidence import Stray
 from warrener.store.restraints import Death
 from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
+from warrener.workflows.targets_file.described import NO_FILE, Holding
+from warrener.workflows.throttles import Throttle
 
 from .expected_ends import ExpectedEnds
 from .fleet.early import Early
@@ -33,9 +35,9 @@ from .fleet.troubles import Troubles
 from .gone_queues import GoneQueues
 from .growths import Growth
 from .history import History
+from .limits import Limits
 from .maps import OpenMaps
 from .peers import Peers
-from .throttles import Throttle
 from .window import Window
 
 log = structlog.get_logger(__name__)
@@ -132,11 +134,13 @@ class Book:
     early: Early = field(default_factory=Early)
     ignored: Counter[str] = field(default_factory=Counter)  # words without effect, since they were last told
     paused: set[RunId] = field(default_factory=set)
+    limits: Limits = field(default_factory=Limits)
     throttles: dict[RunId, Throttle] = field(default_factory=dict)
     maps: OpenMaps = field(default_factory=OpenMaps)
     growths: dict[RunId, Growth] = field(default_factory=dict)  # accepted runs that are too large for one tick
     defined: set[str] = field(default_factory=set)  # digests of definitions that the store has
     defined_since: datetime | None = None
+    targets: Holding = NO_FILE  # the targets file, as it was when runs were last planned
     look_at: datetime | None = None  # when to look into the store by itself
     ticked_at: datetime | None = None
     tidied_at: datetime | None = None
@@ -168,19 +172,23 @@ class Book:
         """Count a task by its state."""
         if row.state is State.READY:
             self.ready[row.ref] = row
-            for spilled in self.window(row.lane).push(row):
+            for spilled in self.window(row.line).push(row):
                 self.ready.pop(spilled.ref, None)
         elif row.state in IN_FLIGHT:
             self.in_flight[row.ref] = row
-            self._fill(row, row.weight)
+            self._fill(row, abs(row.weight))  # a cancel may bring in a damaged row, which must free no slots
+            if row.limits:
+                self.limits.count(row.limits, 1)
 
     def leave(self, row: TaskRow) -> None:
         """Undo `enter`, before the row changes."""
         if row.state is State.READY:
             if self.ready.pop(row.ref, None) is not None:
-                self.window(row.lane).discard(row.ref)
+                self.window(row.line).discard(row.ref)
         elif self.in_flight.pop(row.ref, None) is not None:
-            self._fill(row, -row.weight)
+            self._fill(row, -abs(row.weight))
+            if row.limits:
+                self.limits.count(row.limits, -1)
 
     def _fill(self, row: TaskRow, slots: int) -> None:
         """Count slots in use. Slots of a host that is out of reach count for nobody until the host is back."""

@@ -19,6 +19,7 @@ from warrener.errors import in_short
 from warrener.ids import TaskRef
 from warrener.kinds import Kind
 from warrener.rules.alerts import Alert, AlertKind
+from warrener.rules.limits import uses_of
 from warrener.states import HELD, State
 from warrener.store.tasks import TaskRow
 from warrener.values.bounds import LARGEST, LONGEST_WORD
@@ -44,11 +45,11 @@ def sound(book: Book, rows: Iterable[TaskRow], now: datetime) -> list[TaskRow]:
     return found
 
 
-def set_aside(book: Book, name: Hashable, fault: str, now: datetime) -> None:
-    """Leave a row alone for a while, and let the next tick tell the admins."""
+def set_aside(book: Book, name: Hashable, fault: str, now: datetime, alert: Alert | None = None) -> None:
+    """Leave a row alone for a while, and let the next tick tell the admins; without an alert, that it is damaged."""
     if not book.is_aside(name, now):
         log.error("a row of the store cannot be worked with; leaving it aside for a while", row=str(name), fault=fault)
-        book.faults.append(_alert(name, fault))
+        book.faults.append(alert or _alert(name, fault))
     book.aside[name] = now + ASIDE
     if isinstance(name, TaskRef):
         book.ready.pop(name, None)  # the row may be mended in the store meanwhile
@@ -63,6 +64,7 @@ def fault_of(row: TaskRow) -> str | None:
             return "its section is no JSON object"
         if max(map(len, (row.name, row.workflow, row.lane))) > LONGEST_WORD:
             return "it has a name that is too long for a message"
+        uses_of(row.limits)
         if row.state in HELD and (row.worker is None or row.boot is None):
             return "it runs, and nobody has it"
     except ValidationError as error:

@@ -70,10 +70,11 @@ class Window:
 
     def push(self, row: TaskRow) -> Sequence[TaskRow]:
         """Add a ready row, or move one to its new turn; return the rows that only the store keeps now."""
-        if self._spilled and self._bound is not None and turn_of(row) > self._bound:
+        entry = self._entry(row)
+        if self._spilled and self._bound is not None and entry[0] > self._bound:
             self._rows.pop(row.ref, None)
             return [row]
-        self._add(row)
+        self._add(entry)
         if len(self._rows) > 2 * self._capacity:
             return self._spill()
         if len(self._heap) > 4 * self._capacity:
@@ -90,6 +91,13 @@ class Window:
         self._sweep()
         return gone
 
+    @property
+    def first(self) -> Turn | None:
+        """The turn of the first row; None when there is none."""
+        while self._heap and self._rows.get(self._heap[0][2].ref) is not self._heap[0]:
+            heapq.heappop(self._heap)
+        return self._heap[0][0] if self._heap else None
+
     def pop(self) -> TaskRow | None:
         """Take out the first row; None when there is none."""
         while self._heap:
@@ -104,7 +112,7 @@ class Window:
     def put_back(self, rows: Iterable[TaskRow]) -> None:
         """Return popped rows that could not be placed."""
         for row in rows:
-            self._add(row)
+            self._add(self._entry(row))
 
     def discard(self, ref: TaskRef) -> None:
         self._rows.pop(ref, None)
@@ -112,8 +120,8 @@ class Window:
     def _entry(self, row: TaskRow) -> _Entry:
         return turn_of(row), next(self._numbers), row
 
-    def _add(self, row: TaskRow) -> None:
-        entry = self._rows[row.ref] = self._entry(row)
+    def _add(self, entry: _Entry) -> None:
+        self._rows[entry[2].ref] = entry
         heapq.heappush(self._heap, entry)
 
     def _sweep(self) -> None:

@@ -1,4 +1,4 @@
-"""The crash points of a scheduler: between a commit and the broker's confirms."""
+"""The crash points of a scheduler: between a commit and the broker's confirms, and within work of several ticks."""
 
 from __future__ import annotations
 
@@ -16,5 +16,9 @@ CRASH_POINTS = {
     "scheduler.leaving": "shards move; the last tick is settled, and the shards are still ours",
     "scheduler.accepted": "runs are committed, the reply to their submission is not sent",
     "scheduler.published": "a posted message is confirmed by the broker and still stands in the outbox",
+    "scheduler.half-written": "a part of a new large run is committed, the last one is not",
+    "scheduler.half-reopened": "a part of a large run that goes on is committed, the last one is not",
+    "scheduler.intent-begun": "an intent takes more than one tick, and one of them is committed",
+    "scheduler.wished": "a tick has committed an intent of its own, such as a halt, which is not carried out",
 }
 register(CRASH_POINTS)

@@ -16,6 +16,7 @@ from warrener.ids import RunId
 from warrener_services.scheduler.book.growths import Growth
 from warrener_services.scheduler.book.soundness import set_aside
 from warrener_services.scheduler.engine import Engine
+from warrener_services.scheduler.tick.alerts import run_left_aside
 
 from .apart import Apart, EndedEarly
 
@@ -60,7 +61,7 @@ class LargeRuns:
                     self._woken()
         except EndedEarly as error:
             name = run if growth.intent is None else (run, growth.intent.id)
-            set_aside(book, name, str(error), self._clock.now())
+            set_aside(book, name, str(error), self._clock.now(), run_left_aside(run, str(error)))
             has_parts = False
         if has_parts:
             await self._has_room(run, growth, 0)

@@ -1,9 +1,9 @@
 """The shards of this scheduler: how it takes, keeps and gives up shards.
 
 Each scheduler updates its own row in `schedulers`; one whose row moves is a participant. Rendezvous order says which of
-them should have which shard (`warrener.rules.rendezvous`); the shard's row says which of them has it. A scheduler takes
-its shards once they are free, and gives up those that another should have. So shards follow schedulers as they come and
-go.
+them should have which shard (`warrener.rules.fleet.rendezvous`); the shard's row says which of them has it. A scheduler
+takes its shards once they are free, and gives up those that another should have. So shards follow schedulers as they
+come and go.
 
 No clock is compared between hosts. A beat that has stood still for a whole lease by our own clock is silence: a silent
 scheduler takes part no more, and the shards of a silent owner are free. A shard's row that names us, from an earlier
@@ -23,9 +23,10 @@ import structlog
 
 from warrener.clock import APART
 from warrener.errors import Fenced
-from warrener.rules.rendezvous import shards_of
+from warrener.rules.fleet.rendezvous import shards_of
 from warrener.store import Store, Transaction
 from warrener.store.shards import SchedulerRow, ShardRow
+from warrener_services.scheduler.acts.portions import inherit
 
 K = TypeVar("K", bound=Hashable)
 
@@ -80,6 +81,7 @@ class Ownership:
     def _change(self, tx: Transaction, spare: Mapping[int, int], free: Sequence[ShardRow]) -> dict[int, int]:
         tx.shards.release(spare)
         taken = tx.shards.take(free, self._name) if free else {}
+        inherit(tx, self._name, taken)
         now = self._now()
         ahead = {row.shard: row.at - now for row in free if row.shard in taken and row.at and row.at - now >= APART}
         self.ahead = max(ahead.values(), default=timedelta())

@@ -70,11 +70,15 @@ class Rounds:
         news: asyncio.Event,
         load: Callable[[], Awaitable[object]],
         grow: Callable[[RunId], object],
+        ask: Callable[[], object],
     ) -> None:
-        """`load` reads the book anew; `grow` has a run planned that is too large for one tick."""
+        """`load` reads the book anew; `grow` has a run planned that is too large for one tick.
+
+        `ask` asks for more of the limits that tasks wait for.
+        """
         self._engine, self._store, self._clock, self._emitter = engine, store, clock, emitter
         self._reported, self._submitted, self._news, self._load = reported, submitted, news, load
-        self._grow = grow
+        self._grow, self._ask = grow, ask
         self._pace = Pace()
         self._under_way: deque[_Round] = deque()
         self._put_off: set[int] = set()  # submissions that a tick left for the next one, by their identity
@@ -182,10 +186,14 @@ class Rounds:
             self._emitter.give_back(sent)
             raise
         crash_point("scheduler.after-commit")
+        for point in effects.halfway:
+            crash_point(point)
         self._put_off.update(map(id, effects.put_off))
         self._emitter.emit(effects.posted, effects.loose)
         for run in effects.large:
             self._grow(run)
+        if effects.is_short:
+            self._ask()
 
     # ── when something fails ─────────────────────────────────────────────────────────────────────────────────
 

@@ -41,6 +41,7 @@ from .inlet import Inlet
 from .large_runs import LargeRuns
 from .old_runs import Keeping, OldRuns
 from .ownership import Ownership
+from .portions import Portions
 from .rounds import Rounds
 
 log = structlog.get_logger(__name__)
@@ -153,17 +154,20 @@ class SchedulerService:
             tasks = await stack.enter_async_context(asyncio.TaskGroup())
             inlets = Inlet(reported, news), Inlet(submitted, news)
             growing = LargeRuns(self._engine, self._apart, self._clock, news.set)
+            portions = Portions(self._engine, self._store, epochs, news.set)
             works = (
                 self._forget(), self._keep_run_times(), self._retiring.run(epochs), self._listen(),
-                self._tell_ends(), growing.run(),
+                self._tell_ends(), growing.run(), portions.run(),
                 *(inlet.run() for inlet in inlets),
             )  # fmt: skip
             beside = [tasks.create_task(work) for work in works]
-            await self._schedule(*inlets, growing, news)
+            await self._schedule(*inlets, growing, portions, news)
             for task in beside:
                 task.cancel()
 
-    async def _schedule(self, reported: Inlet, submitted: Inlet, growing: LargeRuns, news: asyncio.Event) -> None:
+    async def _schedule(
+        self, reported: Inlet, submitted: Inlet, growing: LargeRuns, portions: Portions, news: asyncio.Event
+    ) -> None:
         """Go round until shards move; then let posted messages go out, so that no scheduler repeats them."""
         try:
             async with asyncio.timeout(None) as patience, asyncio.TaskGroup() as tasks:
@@ -176,7 +180,7 @@ class SchedulerService:
                 rounds = Rounds(
                     self._engine, self._store, self._clock, emitter,
                     reported=reported, submitted=submitted, news=news, load=self._load,
-                    grow=growing.ask,
+                    grow=growing.ask, ask=portions.ask,
                 )  # fmt: skip
                 await rounds.run(self._moving)
                 patience.reschedule(asyncio.get_running_loop().time() + _LAST_WORDS_S)

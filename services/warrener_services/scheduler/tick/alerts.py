@@ -9,6 +9,7 @@ from datetime import timedelta
 from shlex import quote
 
 from warrener.errors import Cause
+from warrener.ids import RunId
 from warrener.rules.alerts import Alert, AlertKind
 from warrener.runs import site_name
 from warrener.states import State
@@ -126,6 +127,15 @@ def run_refused(run: RunRow, reason: str) -> Alert:
         AlertKind.TASK_FAILED, run.id, f"Run {run.id} of {run.workflow} cannot be begun: {reason}", owner=run.owner,
         project=run.project,
         look=f"warrener status {run.id}",
+    )  # fmt: skip
+
+
+def run_left_aside(run: RunId, fault: str) -> Alert:
+    """Return the alert of a large run whose parts did not all come."""
+    return Alert(
+        AlertKind.ROW_ASIDE, run, f"Large run {run} has to wait, and is tried again every minute: {fault}.",
+        cause="The process that thinks it through was killed, or failed; then the scheduler's log says why.",
+        look=f"warrener status {run}",
     )  # fmt: skip
 
 

@@ -11,11 +11,13 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from json.encoder import encode_basestring_ascii as quoted
 from typing import TypeVar
 
 import structlog
 
 from warrener.broker import MAX_BODY_BYTES, Message
+from warrener.errors import Cause
 from warrener.ids import DEFAULT_PROJECT, BootId, RunId, TaskRef, new_token, shard_of
 from warrener.messages.events import Events
 from warrener.messages.hints import Wake
@@ -24,6 +26,7 @@ from warrener.messages.orders import Answers, Extension, Grant, Limit, Receipt, 
 from warrener.messages.submissions import MOST_RUNS, Acceptance, Accepted
 from warrener.messages.topology import CONTROL, EVENTS, REPORTS
 from warrener.messages.wire import MOST_TOLD, AttemptPart, Body, encode
+from warrener.states import Move, SkipReason, State
 from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
 from warrener.values.bounds import LONGEST_WORD
@@ -36,6 +39,13 @@ T = TypeVar("T")
 _ANSWERS_LIVE = timedelta(seconds=60)
 _WAKES_LIVE = timedelta(seconds=5)
 _EVENTS_A_MESSAGE = 1_000
+TOLD_MOVES = (Move.GRANT, Move.RETRY, Move.LOSE, Move.DEFER)
+"""The moves of a task that cause an event, besides its ends."""
+_CAUSES: Mapping[State, frozenset[str]] = {
+    **dict.fromkeys((State.WAITING, State.FAILED, State.CANCELLED), frozenset(Cause)),
+    State.SKIPPED: frozenset(SkipReason),
+}
+"""The causes that events tell, by state. In other states a row may still have the cause of an earlier attempt."""
 
 
 @dataclass(slots=True)
@@ -48,6 +58,7 @@ class _Told:
     stops: list[Stop] = field(default_factory=list)
     extensions: list[Extension] = field(default_factory=list)
     limit: Limit | None = None
+    proof: str | None = None
 
 
 class Outgoing:
@@ -131,7 +142,10 @@ class Outgoing:
         )  # fmt: skip
 
     def run_event(self, run: RunRow) -> None:
-        self._run_events.append((run.id, f'{_whose(run.id, run)}"state":"{run.state}","at":"{self._moment}"}}'))
+        more = "" if run.parent is None else f',"parent":"{run.parent}","parent_n":{json.dumps(run.parent_n)}'
+        if run.paused_at is not None:
+            more += ',"paused":true'
+        self._run_events.append((run.id, f'{_whose(run.id, run)}"state":"{run.state}","at":"{self._moment}"{more}}}'))
 
     def tell_of(self, row: TaskRow, field: str, value: str) -> None:
         """Add a field to the next event of a task; `value` is JSON."""
@@ -139,8 +153,12 @@ class Outgoing:
 
     def task_event(self, row: TaskRow) -> None:
         said = f',"message":{json.dumps(row.message[:200])}' if row.message else ""
+        if row.cause and row.cause in _CAUSES.get(row.state, ()):
+            said += f',"cause":"{row.cause}"'
+            if row.exit_code is not None and row.state in (State.WAITING, State.FAILED):
+                said += f',"exit_code":{row.exit_code}'
         rest = (
-            f'"n":{row.n},"task":{json.dumps(row.name)},"state":"{row.state.value}","attempt":{row.attempt},'
+            f'"n":{row.n},"task":{quoted(row.name)},"state":"{row.state}","attempt":{row.attempt},'
             f'"at":"{self._moment}"{said}{self._more.pop(row.ref, "") if self._more else ""}}}'
         )
         self._task_events.append((row.run, rest))
@@ -159,7 +177,7 @@ class Outgoing:
             body = Answers(
                 to=worker, boot=BootId(boot), grants=told.grants[:MOST_TOLD], refusals=told.refusals[:MOST_TOLD],
                 receipts=told.receipts[:MOST_TOLD], stops=told.stops[:MOST_TOLD],
-                extensions=told.extensions[:MOST_TOLD], limit=told.limit, heard=self._heard(worker),
+                extensions=told.extensions[:MOST_TOLD], limit=told.limit, heard=self._heard(worker), proof=told.proof,
             )  # fmt: skip
             self.loose.append(self._message(REPORTS, f"answers.{worker}", body, priority=9, expires=_ANSWERS_LIVE))
         for events in _parcels(self._run_events, _EVENTS_A_MESSAGE):
@@ -216,7 +234,7 @@ def _whose(run_id: RunId, run: RunRow | None) -> str:
     """Write the beginning of an event: its run, and the run's owner."""
     owner, key = (run.owner[:LONGEST_WORD], run.key[:LONGEST_WORD]) if run is not None else ("", "")
     within = "" if run is None or run.project == DEFAULT_PROJECT else f'"project":"{run.project}",'
-    return f'{{"run":"{run_id}","owner":{json.dumps(owner)},{within}"key":{json.dumps(key)},'
+    return f'{{"run":"{run_id}","owner":{quoted(owner)},{within}"key":{quoted(key)},'
 
 
 def _parcels(items: Sequence[T], most: int) -> list[Sequence[T]]:

@@ -35,6 +35,8 @@ class TickRuns:
         self.definitions: dict[str, DefinitionRow] = {}
         self.large: list[RunId] = []
         """Runs to be planned beside the ticks."""
+        self.halfway: list[str] = []
+        """The crash points behind the commit of this tick: it leaves work on a run to later ticks."""
         self.ended_children: list[RunRow] = []
         """Runs that worked for a task of another run, which does not know of their end yet."""
         self._keys: dict[RunKey, RunRow | None] = {}
@@ -146,7 +148,7 @@ class TickRuns:
             run = counted[row.run] = self[row.run]
             run.unfinished -= 1
             run.failed += row.state in COUNTS_AS_FAILED and not row.excused
-            if is_said(row.policy, "decides"):
+            if is_said(row.policy, "decides") and row.state is not State.SKIPPED:
                 run.outcome = RunState.SUCCEEDED if row.state is State.SUCCEEDED else RunState.FAILED
             run.cancelled += row.state in COUNTS_AS_CANCELLED
         for run in counted.values():

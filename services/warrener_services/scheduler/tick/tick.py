@@ -18,11 +18,12 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
 
-from warrener.errors import Cause
+from warrener.errors import Cause, InvalidWorkflow
 from warrener.ids import AttemptRef, BootId, RunId, TaskRef, WorkerName
+from warrener.kinds import Kind
 from warrener.rules.alerts import Alert
+from warrener.rules.fleet.penalties import Penalty
 from warrener.rules.ordering import aged_level, level_of
-from warrener.rules.penalties import Penalty
 from warrener.runs import COUNTS_AS_FAILED
 from warrener.states import FINAL, IN_FLIGHT, Move, State, may, move
 from warrener.store import Changes, Transaction
@@ -30,16 +31,21 @@ from warrener.store.evidence import LogPiece, ParkedMessage
 from warrener.store.maps import MapRow
 from warrener.store.runs import RunRow
 from warrener.store.tasks import AttemptRow, Need, TaskChange, TaskRow, UsageRow
+from warrener.values.problems import sentences
+from warrener.workflows.definition import Definition
 from warrener.workflows.ends import ends_of
 from warrener.workflows.fields.policy import is_said, policy_of
 from warrener.workflows.packed import Ends
+from warrener.workflows.planning import Plan
+from warrener.workflows.targets_file.described import Described, holding
+from warrener.workflows.targets_file.fitting import fitted, wrong_within
 from warrener.workflows.templates.filters import Effort
+from warrener.workflows.throttles import Throttle, is_going
 from warrener_services.scheduler.book.book import Book
 from warrener_services.scheduler.book.maps import OpenMap
-from warrener_services.scheduler.book.throttles import Throttle, is_going
 
 from .alerts import message_parked, task_ended
-from .outgoing import Outgoing
+from .outgoing import TOLD_MOVES, Outgoing
 from .runs import TickRuns
 from .terms import Terms
 
@@ -62,8 +68,8 @@ class Tick:
         self.ended: dict[TaskRef, TaskRow] = {}  # the same by their names
         self.followed = 0  # how many of them were carried on to their successors
         self._counted = 0  # how many of them are in the counts of their runs
-        self.freed: set[RunId] = set()
-        """Throttled runs in which fewer tasks go on than before."""
+        self.freed: set[RunId] = set()  # throttled runs in which fewer tasks go on than before
+        self.held: dict[RunId, list[TaskRow]] = defaultdict(list)  # by throttles; the store does not know it yet
         self.retried: dict[TaskRef, AttemptRow] = {}
         """Attempts that failed in this tick, of tasks that are tried again."""
         self.doing: Hashable | None = None  # the row of the store that the tick works on
@@ -85,8 +91,7 @@ class Tick:
         """The successors of each task, with their conditions, in runs that this tick revises."""
         self.opened: list[TaskRow] = []
         """Maps whose items can begin, with successors that may follow these."""
-        self.later: set[TaskRef] = set()
-        """Maps whose next items have to wait for the next tick."""
+        self.later: set[TaskRef] = set()  # maps whose next items have to wait for the next tick
         self.behind: list[tuple[TaskRow, TaskRow]] = []
         """Ended items, each with one that was made behind it."""
         self.next_items: dict[TaskRef, list[TaskRow]] = defaultdict(list)
@@ -95,6 +100,33 @@ class Tick:
         self._grown: set[RunId] = set()  # runs that got some of these besides tasks that they had before
         self._changed: dict[TaskRef, TaskChange] = {}
         self._answered_for: set[int] = set()
+        self._has_targets = False  # whether the book has the present targets file
+
+    def fitted(self, plan: Plan, *, late: bool = False) -> Plan:
+        """Return a plan as the targets of its jobs take it; raises InvalidWorkflow.
+
+        `late`: a job with templates that its target does not take fails when it begins, instead. Gateways accept
+        runs by the same targets file: it is read in the transaction that takes them up.
+        """
+        if all(task.kind is not Kind.JOB for task in plan.tasks):
+            return plan
+        return fitted(plan, self._described(), late=late)
+
+    def wrong_within(self, definition: Definition) -> Sequence[str]:
+        """Return what is wrong with the jobs of the workflows within another one, which are planned later."""
+        return sentences(wrong_within(definition, self._described())) if definition.children else ()
+
+    def _described(self) -> Described:
+        """Return the targets file that holds in this transaction."""
+        if not self._has_targets:
+            try:
+                self.book.targets = holding(self.tx, self.book.targets)
+            except ValueError as error:
+                if self.doing is not None:
+                    raise  # an accepted run is left aside until the file can be read
+                raise InvalidWorkflow([str(error)]) from error
+            self._has_targets = True
+        return self.book.targets.described
 
     # ── tasks ────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -143,7 +175,7 @@ class Tick:
             self.book.forget(row.ref)
         self.book.enter(row)
         self.book.look_by(row.due_at)
-        if after in FINAL or what in (Move.GRANT, Move.RETRY, Move.LOSE):
+        if after in FINAL or what in TOLD_MOVES:
             self.out.task_event(row)
 
     def make_ready(self, row: TaskRow, what: Move) -> None:
@@ -153,6 +185,7 @@ class Tick:
         if what is Move.NEEDS_MET and self.room_for(row) < 1:
             self.note(row)
             row.due_at = None  # it is held until another one ends
+            self.held[row.run].append(row)
             return
         ready_at = row.ready_at if what is Move.PLACE_ANEW and row.ready_at else self.now
         level = aged_level(row.priority, self.now - ready_at)
@@ -216,6 +249,11 @@ class Tick:
         self.note(row)
         if (change := self._changed.get(row.ref)) is not None:
             change.rewritten = True
+
+    def say(self, row: TaskRow, word: str, value: bool = True) -> None:  # noqa: FBT001, FBT002 - it is the word's
+        """Let the policy of a task say one thing more, or no more."""
+        row.policy = policy_of(row.policy).model_copy(update={word: value}).model_dump_json(exclude_defaults=True)
+        self.rewrite(row, row.section, templated=row.templated)
 
     def adopt(self, changes: Changes) -> None:
         """Make changes of ended runs that were thought through beside the ticks those of this one."""
@@ -291,8 +329,8 @@ class Tick:
 
     def reserved(self, run: RunId) -> Iterator[int]:
         """Yield numbers that this tick has given to tasks of a run, and the last ones that its maps have reserved."""
-        yield from (row.first + row.size - 1 for row in self._new_maps.values() if row.run == run)
-        if run in self.edges:
+        yield from (row.first + (row.size or row.made) - 1 for row in self._new_maps.values() if row.run == run)
+        if run in self.edges or run in self.expanded:
             yield from (ref.n for ref in self._new_tasks if ref.run == run)
 
     @property
@@ -370,6 +408,10 @@ class Tick:
             return False
         self._answered_for.add(shard)
         return True
+
+    def rely_on_all_shards(self) -> None:
+        """Let the commit check the epochs of all our shards: what this tick does is right only while we own them."""
+        self._answered_for.update(self.book.epochs)
 
     # ── the end ──────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -12,7 +12,7 @@ import pytest
 from rig import Hand, Rig, accept, call
 from warrener.ids import RunId
 from warrener.messages.reports import Outcome
-from warrener.messages.submissions import CancelRuns
+from warrener.messages.submissions import CancelRuns, RunRequest, Submit
 from warrener.runs import RunState
 from warrener.states import State
 from warrener_services.scheduler.acts import large_runs as parts
@@ -80,6 +80,47 @@ def test_its_tasks_start_before_all_of_it_is_written(rig: Rig) -> None:
     rig.deliver(*(hand.report(order, Outcome.FAILED) for order in rig.orders))
     finish(rig, hand, run)
     assert rig.run(run).failed == 4
+
+
+def begin(rig: Rig, tasks: dict[str, object], top: dict[str, object]) -> tuple[Hand, RunId]:
+    """Submit a run, and let it be written until its first task is ordered."""
+    hand = Hand("a", slots=100)
+    rig.hire(hand)
+    asked = Submit(owner="me", workflow={"workflow": "w", "tasks": tasks, **top}, runs=[RunRequest(key="k")])
+    run = rig.reply(asked).results[0].run
+    for _ in range(20):
+        if not rig.orders:
+            rig.wait(seconds=0)
+    return hand, run
+
+
+def test_a_large_run_closes_though_its_tasks_end_as_soon_as_they_are_written(rig: Rig) -> None:
+    tasks = {f"t{n}": call(when="run.id == ''") for n in range(8)} | {"end": call()}
+    hand, run = begin(rig, tasks, {"finally": ["end"]})
+    finish(rig, hand, run)
+    assert rig.states(run)["end"] is State.SUCCEEDED
+
+
+def test_a_failure_halts_a_run_that_is_still_being_written(rig: Rig) -> None:
+    tasks = {"first": call()} | {f"t{n}": call(delay="1h") for n in range(30)}
+    hand, run = begin(rig, tasks, {"on_failure": "stop"})
+    rig.deliver(hand.report(rig.orders[0], Outcome.FAILED))
+    finish(rig, hand, run)
+    assert rig.run(run).cancelled == 30
+
+
+def test_a_task_that_adds_others_is_written_last(rig: Rig) -> None:
+    hand, run = begin(rig, {"first": call(adds=True)} | {f"t{n}": call(delay="1h") for n in range(30)}, {})
+    rig.deliver(hand.report(rig.orders[0], output={"tasks": {"more": call()}}))
+    for _ in range(10):
+        rig.wait(seconds=0)
+    assert rig.run(run).tasks == len(rig.states(run)) == 32
+
+
+def test_a_task_that_adds_to_a_half_written_run_fails_and_says_why(rig: Rig) -> None:
+    hand, run = begin(rig, {f"t{n}": call(adds=True) for n in range(9)}, {})
+    rig.deliver(hand.report(rig.orders[0], output={"tasks": {"more": call()}}))
+    assert "still being written" in rig.task(run, rig.orders[0].n).message
 
 
 def test_a_small_run_does_not_wait_for_a_large_one(rig: Rig) -> None:

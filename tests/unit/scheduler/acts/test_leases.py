@@ -7,8 +7,10 @@ from datetime import timedelta
 import pytest
 
 from rig import ORDER_TIMEOUT, Hand, Rig, call, job
+from warrener.errors import Cause
 from warrener.kinds import Kind
 from warrener.messages.hints import Members, MemberSeen
+from warrener.messages.reports import Outcome
 from warrener.messages.submissions import CancelRuns
 from warrener.runs import RunState
 from warrener.states import State
@@ -160,3 +162,37 @@ def test_success_reported_while_unreachable_counts(rig: Rig, worker: Hand) -> No
     rig.deliver(Members(members=[MemberSeen(name="job-a", status="failed")]))
     rig.deliver(worker.report(grant))
     assert rig.task(run).state is State.SUCCEEDED
+
+
+def test_a_job_in_a_batch_system_goes_on_without_its_worker(rig: Rig, worker: Hand) -> None:
+    rig.deliver(worker.beat(outlives=True))
+    run, grant = rig.start(worker)
+    other = Hand("job-b", Kind.JOB)
+    rig.hire(other)
+    for _ in range(20):
+        rig.wait(seconds=30)
+        rig.deliver(other.beat())
+    rig.crash()
+    rig.hire(other)
+    for _ in range(20):
+        rig.wait(seconds=30)
+        rig.deliver(other.beat())
+    row = rig.task(run)
+    assert (row.state, row.attempt, row.due_at) == (State.UNREACHABLE, 1, None)
+    assert "its job goes on at its target" in (row.message or "")
+    rig.deliver(worker.beat(grant, outlives=True))
+    assert (rig.task(run).state, worker.extended) == (State.RUNNING, [grant.ref])
+    rig.deliver(worker.report(grant))
+    assert rig.run(run).state == RunState.SUCCEEDED
+
+
+def test_another_attempt_elsewhere_has_a_lease_again(rig: Rig, worker: Hand) -> None:
+    rig.deliver(worker.beat(outlives=True))
+    run, grant = rig.start(worker, retry=1)
+    rig.deliver(worker.report(grant, Outcome.FAILED, cause=Cause.EXIT, exit_code=1, message="no"), worker.beat())
+    rig.wait(minutes=10)
+    rig.deliver(worker.beat())
+    rig.grant(worker, rig.take_order("a"))
+    assert rig.task(run).state is State.RUNNING
+    rig.wait(seconds=36)
+    assert rig.task(run).state is State.READY

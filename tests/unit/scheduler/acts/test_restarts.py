@@ -9,6 +9,7 @@ from typing import cast
 import pytest
 
 from rig import Hand, Rig, call, job
+from warrener.ids import NO_ATTEMPT
 from warrener.kinds import Kind
 from warrener.messages.heartbeats import EndedLife, Heartbeat, LostLane
 from warrener.messages.orders import Grant
@@ -173,3 +174,28 @@ def test_what_was_recalled_and_not_written_is_recalled_again(rig: Rig) -> None:
     rig.own()
     rig.wait(seconds=1)
     assert rig.task(run).attempt == 2
+
+
+def test_a_life_that_died_with_its_first_grant_on_the_way_holds_nothing_for_ever(rig: Rig) -> None:
+    old, new = Hand("job-a", Kind.JOB, boot="b1"), Hand("job-a", Kind.JOB, boot="b2")
+    rig.hire(old)
+    rig.deliver(old.beat(outlives=True, unproved=True))
+    run, _ = rig.start(old)
+    assert old.proof is not None
+    over = EndedLife(**NO_ATTEMPT._asdict(), boot=old.boot, token=old.proof)
+    rig.deliver(new.beat(outlives=True, ended=[over.model_copy(update={"token": "0" * 32})]))
+    assert rig.task(run).attempt == 1
+    rig.deliver(new.beat(outlives=True, ended=[over]))
+    assert (rig.task(run).attempt, rig.task(run).tries) == (2, 0)
+
+
+def test_no_task_is_poison_because_workers_died_that_had_it_run_elsewhere(rig: Rig) -> None:
+    run = rig.submit({"a": job()})
+    ended = []
+    for number in range(1, 6):
+        life = Hand("hpc", Kind.JOB, boot=f"b{number}")
+        rig.hire(life)
+        rig.deliver(life.beat(outlives=True, unproved=True, ended=ended))
+        rig.grant(life, rig.take_order("a"))
+        ended = [EndedLife(**NO_ATTEMPT._asdict(), boot=life.boot, token=life.proof)]
+    assert (rig.task(run).state, rig.task(run).attempt) == (State.RUNNING, 5)

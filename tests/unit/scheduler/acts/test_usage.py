@@ -27,8 +27,8 @@ def with_progress(hand: Hand, grant: Grant, progress: Progress):
 
 def shown(rig: Rig, run: str):
     def look(tx):
-        _, task, needs = find_task(tx, run, "a")
-        return task_detail(tx, task, needs)
+        _, task, _ = find_task(tx, run, "a")
+        return task_detail(tx, task)
 
     return rig.do(look)
 

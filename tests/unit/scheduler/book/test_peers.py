@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
 
 from rig import Hand, Rig, call, job
@@ -20,13 +18,12 @@ LANE = "call.demo"
 
 
 @pytest.fixture
-def rig() -> Iterator[Rig]:
+def rig() -> Rig:
     """Lend one of two schedulers; what the other one owns is in the store, and not in its book."""
     rig = Rig()
     rig.engine.book.peers.name = "here"
     rig.engine.book.peers.others = {"there"}
-    yield rig
-    rig.close()
+    return rig
 
 
 def demand(ready: int, *, in_flight: int = 0, scheduler: str = "there", used: dict[str, int] | None = None) -> Demand:

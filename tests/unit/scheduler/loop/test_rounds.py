@@ -88,7 +88,16 @@ def rounds_over(store: Any, inlet: _Inlet, news: asyncio.Event) -> Any:
     clock: Any = SimpleNamespace(now=lambda: datetime.now(UTC))
     reported, submitted = cast("Any", inlet), cast("Any", _Inlet())
     return Rounds(
-        engine, store, clock, emitter, reported=reported, submitted=submitted, news=news, load=load, grow=lambda _: None
+        engine,
+        store,
+        clock,
+        emitter,
+        reported=reported,
+        submitted=submitted,
+        news=news,
+        load=load,
+        grow=lambda _: None,
+        ask=lambda: None,
     )
 
 

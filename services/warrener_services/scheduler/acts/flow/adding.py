@@ -5,14 +5,18 @@ from __future__ import annotations
 import json
 
 from warrener.errors import InvalidWorkflow
+from warrener.runs import RunState
+from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
+from warrener.values.json_text import Json
 from warrener.workflows.definition import Definition
-from warrener.workflows.revision import with_added
+from warrener.workflows.fields.policy import is_said
+from warrener.workflows.mending.revision import added_in, has_tasks, with_added
 from warrener_services.scheduler.tick.tick import Tick
 
 from .closing import close
 from .reopening import Unfit, course_of
-from .revising import revise
+from .revising import refuse_large, revise
 
 
 def add_tasks(tick: Tick, row: TaskRow, output: str) -> str:
@@ -22,10 +26,30 @@ def add_tasks(tick: Tick, row: TaskRow, output: str) -> str:
     text = None if run is None else tick.runs.definition(run.digest)
     if run is None or text is None:
         return "the definition of its run is gone"
+    if run.state == RunState.ACCEPTED:
+        return "its large run was still being written, and could take no further tasks yet; run the task again"
+    try:
+        course = course_of(tick, run)
+    except ValueError as error:  # a damaged row
+        return f"its run can take no further tasks: {error}"
     try:
         definition = Definition.parse(with_added(json.loads(text), row.name, json.loads(output)))
         tick.runs.define(definition)
-        revise(tick, run, course_of(tick, run), {"digest": definition.digest})
+        revise(tick, run, course, {"digest": definition.digest})
     except (InvalidWorkflow, Unfit) as error:
         return f"its output adds no right tasks: {error}"
     return ""
+
+
+def grown_by(tick: Tick, run: RunRow, row: TaskRow, output: Json) -> dict[str, str] | None:
+    """Return the revision that follows if a person gives a task this output; None if none does. Raises Unfit."""
+    text = tick.runs.definition(run.digest) if is_said(row.policy, "adds") else None
+    if text is None or not (has_tasks(output) or row.name in added_in(json.loads(text))):
+        return None
+    refuse_large(run)
+    try:
+        grown = Definition.parse(with_added(json.loads(text), row.name, output if has_tasks(output) else {"tasks": {}}))
+    except InvalidWorkflow as error:
+        raise Unfit(f"this output of {row.name} adds no right tasks: {error}") from error
+    tick.runs.define(grown)
+    return {"digest": grown.digest}

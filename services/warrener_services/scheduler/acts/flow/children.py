@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from datetime import timedelta
 from typing import Any
 
 from warrener.errors import Cause, InvalidWorkflow, TaskFailed
@@ -17,10 +18,11 @@ from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
 from warrener.values.json_text import compact
 from warrener.workflows.definition import MOST_WITHIN, Definition
-from warrener.workflows.fields.policy import is_said, policy_of
+from warrener.workflows.fields.policy import DEFAULT_PRIORITY, is_said, policy_of
+from warrener.workflows.mending.revision import has_grown_from
 from warrener.workflows.submission import Planner, make_run
 from warrener_services.scheduler.acts.large_runs import is_large
-from warrener_services.scheduler.acts.placing.bodies import next_body
+from warrener_services.scheduler.acts.placing.bodies import next_body, policy_for
 from warrener_services.scheduler.acts.submissions import expand
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -37,11 +39,14 @@ def begin_child(tick: Tick, row: TaskRow) -> None:
     """Begin the run that works for a task; one that failed before goes on. Raises TaskFailed(TEMPLATE)."""
     loaded = tick.tx.runs.child_of(row.ref)
     before = None if loaded is None else tick.runs.fresh(loaded)
+    resumes = policy_of(row.policy).retry.child == "resume"
     if before is None:
         child = _new_child(tick, row)
-    elif before.state in _BEGIN_AGAIN and _does_the_same(tick, row, before):
+    elif before.state in _BEGIN_AGAIN and resumes and _does_the_same(tick, row, before):
         tick.changes.wanted.append(Wish(before.id, "retry", tick.now, _AGAIN))
         tick.book.look_by(tick.now)
+        if _priority(tick, row) not in (None, before.priority):
+            pass_urgency_down(tick, row)
         child = before
     elif before.state in _GOING_ON:
         child = before  # a person was quicker
@@ -51,7 +56,35 @@ def begin_child(tick: Tick, row: TaskRow) -> None:
         return
     else:
         child = _new_child(tick, row)
-    tick.move(row, Move.DEFER, message=_works(child), due_at=None, **_next_attempt(tick, row))
+    timeout_s = policy_of(policy_for(tick, row)).timeout_s
+    due_at = None if timeout_s is None else tick.now + timedelta(seconds=timeout_s)
+    tick.move(row, Move.DEFER, cause=None, message=_works(child), due_at=due_at, **_next_attempt(tick, row))
+
+
+def _priority(tick: Tick, row: TaskRow) -> int | None:
+    """Return the priority of the run that works for a task; None if the tasks there keep their own."""
+    parent = tick.runs.named({row.run})[row.run]
+    return None if parent.priority is None and row.priority == DEFAULT_PRIORITY else row.priority
+
+
+def pass_urgency_down(tick: Tick, row: TaskRow, *, with_priority: bool = True) -> None:
+    """Have the run that works for a task take the present priority and deadline of that task."""
+    if (child := _going_child(tick, row)) is not None:
+        detail = compact({"priority": _priority(tick, row)} if with_priority else {})
+        tick.changes.wanted.append(Wish(child.id, "change", tick.now, "the task that it works for has changed", detail))
+        tick.book.look_by(tick.now)
+
+
+def time_out_child(tick: Tick, row: TaskRow) -> None:
+    """Cancel the run that works for a task whose time is over; the task fails when that run has ended."""
+    tick.note(row)
+    row.due_at = None
+    child = tick.tx.runs.child_of(row.ref)
+    assert child is not None, "its time began with that run"
+    row.message = _works(child)  # due tasks are read without their messages
+    if row.cause != Cause.CANCELLED:
+        _cancel(tick, child, "the task that it works for has timed out")
+        row.cause = Cause.TIMEOUT
 
 
 def _next_attempt(tick: Tick, row: TaskRow) -> dict[str, Any]:
@@ -76,10 +109,18 @@ def _does_the_same(tick: Tick, row: TaskRow, before: RunRow) -> bool:
     Raises TaskFailed(TEMPLATE).
     """
     body = json.loads(next_body(tick, row))
-    if (before.digest, json.loads(before.params)) == (body.get("digest", before.digest), body.get("params", {})):
+    if json.loads(before.params) == body.get("params", {}) and _began_as(tick, before, body.get("digest")):
         return True
     done = tick.tx.intents.interventions(before.id)
     return any(one.problem is None and '"digest"' in (one.detail or "") for one in done)
+
+
+def _began_as(tick: Tick, run: RunRow, digest: str | None) -> bool:
+    """Tell whether a run has a definition, but for the tasks that its own have added."""
+    if digest is None or digest == run.digest:
+        return True
+    first, now = map(tick.runs.definition, (digest, run.digest))
+    return first is not None and now is not None and has_grown_from(json.loads(now), json.loads(first))
 
 
 def _works(child: RunRow) -> str:
@@ -89,14 +130,14 @@ def _works(child: RunRow) -> str:
 
 def _new_child(tick: Tick, row: TaskRow) -> RunRow:
     body, parent = json.loads(next_body(tick, row)), tick.runs.get(row.run)
-    text = None if parent is None else tick.tx.runs.definition(parent.digest)
+    text = None if parent is None else tick.runs.definition(parent.digest)
     if parent is None or text is None:
         raise TaskFailed(Cause.TEMPLATE, f"task '{row.name}': the definition of its run is gone")
     definition = Definition.accepted(text).children.get(body["name"])
     if definition is None:
         says = f"its run was changed, and has no workflow {body['name']} any more"
         raise TaskFailed(Cause.TEMPLATE, f"task '{row.name}': {says}")
-    request = RunRequest(key="child", params=body.get("params", {}), priority=parent.priority)
+    request = RunRequest(key="child", params=body.get("params", {}), priority=_priority(tick, row))
     child = make_run(
         parent.owner, definition, request, now=tick.now, shards=tick.terms.shards, rng=tick.terms.rng,
         project=parent.project,
@@ -107,7 +148,7 @@ def _new_child(tick: Tick, row: TaskRow) -> RunRow:
     child.logical_time = parent.logical_time
     planner = Planner(definition)
     try:
-        plan = planner.plan(child, request.params)
+        plan = tick.fitted(planner.plan(child, request.params))
     except InvalidWorkflow as error:
         raise TaskFailed(Cause.TEMPLATE, f"task '{row.name}': {error}") from error
     finally:
@@ -134,17 +175,16 @@ def _beside(tick: Tick, row: TaskRow) -> int:
             one = tick.book.maps.get(ref)
             number *= max(1, one.row.size if one is not None else tick.tx.maps.load([ref])[ref].size)
         run = tick.runs.get(at.run)
-        if run is None or run.parent is None or run.parent_n is None or number > MOST_WITHIN:
+        if run is None or run.works_for is None or number > MOST_WITHIN:
             return number
-        above = tick.tx.tasks.load([TaskRef(run.parent, run.parent_n)])
+        above = tick.tx.tasks.load([run.works_for])
         at = tick.row(*above.values())
 
 
 def end_parent(tick: Tick, child: RunRow) -> None:
     """Let a task end with the run that worked for it, or try again as its retry rule allows."""
-    assert child.parent is not None
-    assert child.parent_n is not None
-    ref = TaskRef(child.parent, child.parent_n)
+    ref = child.works_for
+    assert ref is not None
     row = tick.recent(ref) or tick.tx.tasks.load([ref]).get(ref)
     if row is None or row.state is not State.DEFERRED or row.message != _works(child):
         return  # by now, another run works for it
@@ -154,14 +194,17 @@ def end_parent(tick: Tick, child: RunRow) -> None:
     if child.state == RunState.SUCCEEDED:
         output = _outputs(tick, child)
         if not begins_again(tick, row, output):
-            tick.move(row, Move.DECIDE, message=None, output=output)
+            tick.move(row, Move.DECIDE, cause=None, message=None, output=output)
         return
-    message = f"its run {child.id} {'was cancelled' if child.state == RunState.CANCELLED else 'has failed'}"
-    delay = next_delay(policy_of(row.policy).retry, row.tries + 1, Cause.ERROR, tick.terms.rng)
+    cause, how = Cause.ERROR, "was cancelled" if child.state == RunState.CANCELLED else "has failed"
+    if row.cause == Cause.TIMEOUT:
+        cause, how = Cause.TIMEOUT, "took longer than the timeout of this task, and was cancelled"
+    message = f"its run {child.id} {how}"
+    delay = next_delay(policy_of(row.policy).retry, row.tries + 1, cause, tick.terms.rng)
     if delay is None:
-        tick.move(row, Move.FAIL, cause=Cause.ERROR, message=message, tries=row.tries + 1)
+        tick.move(row, Move.FAIL, cause=cause, message=message, tries=row.tries + 1)
     else:
-        tick.retry(row, delay, Cause.ERROR, message, None, worker=None)
+        tick.retry(row, delay, cause, message, None, worker=None)
 
 
 def _outputs(tick: Tick, child: RunRow) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from warrener.ids import TaskRef
-from warrener.runs import COUNTS_AS_FAILED, HALTED, RunState
+from warrener.runs import COUNTS_AS_FAILED, HALTED, RunState, so_far
 from warrener.states import FINAL, Move, SkipReason
 from warrener.store.intents import EVERYTHING, Wish
 from warrener.store.runs import RunRow
@@ -14,6 +14,7 @@ from warrener_services.scheduler.tick.tick import Tick
 
 from .children import end_parent
 from .damaged import fail_damaged
+from .outcomes import tell_outcome
 from .successors import follow, is_joining, may_excuse, stand_in_line
 
 _FAILURES = 1_000
@@ -67,6 +68,7 @@ def _begin_closing(tick: Tick, run: RunRow) -> None:
     if len(rows) < run.closing:  # in this tick, a person has opened them again
         rows = [row for row in tick.tasks_of(run.id) if _waits(row)]
     has_failed = run.failed > 0 or run.outcome == RunState.FAILED
+    outcome = so_far(failed=run.failed, cancelled=run.cancelled, outcome=run.outcome)
     for row in rows:
         tick.note(row)
         if is_said(row.policy, "undoes") and not (has_failed and row.joined):
@@ -74,7 +76,10 @@ def _begin_closing(tick: Tick, run: RunRow) -> None:
             tick.move(row, Move.SKIP, cause=SkipReason.NEED, message=says)
             continue
         row.unmet -= 1
-        if not fail_damaged(tick, row) and not row.unmet:
+        if fail_damaged(tick, row):
+            continue
+        tell_outcome(tick, row, outcome)
+        if not row.unmet:
             stand_in_line(tick, row)
     run.closing = None
     tick.runs.touch(run)

@@ -7,7 +7,7 @@ takes over finds the intent, and thinks anew.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -17,7 +17,8 @@ from warrener.states import FINAL as FINAL_TASKS
 from warrener.store import Changes, Transaction
 from warrener.store.intents import Intent, Wish
 from warrener.store.runs import RunRow
-from warrener.store.tasks import AttemptRow
+from warrener.store.tasks import AttemptRow, TaskChange
+from warrener_services.scheduler.acts.large_runs import PART_BYTES
 from warrener_services.scheduler.book.book import Book
 from warrener_services.scheduler.book.growths import ReopenedPart
 from warrener_services.scheduler.tick.terms import Terms
@@ -29,7 +30,7 @@ from .intents import carry_out
 from .reopening import reopen_run
 
 PART_TASKS = 2_000
-"""How many tasks a part has. A tick writes it in some 100 ms."""
+"""How many tasks a part has, unless their sections are long. A tick writes it in some 100 ms."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,8 +72,7 @@ def _parts(changes: Changes, run: RunRow | None) -> Iterator[ReopenedPart]:
     maps = {one.n for one in (*changes.maps, *changes.new_maps)}
     early = [change for change in changes.tasks if change.row.state not in FINAL_TASKS and change.row.n not in maps]
     rest = [change for change in changes.tasks if change.row.state in FINAL_TASKS or change.row.n in maps]
-    for begin in range(0, len(early), PART_TASKS):
-        some = early[begin : begin + PART_TASKS]
+    for some in _cut(early):
         yield ReopenedPart(
             Changes(
                 tasks=some,
@@ -87,6 +87,17 @@ def _parts(changes: Changes, run: RunRow | None) -> Iterator[ReopenedPart]:
         interventions=changes.interventions, pardoned=changes.pardoned,
     )  # fmt: skip
     yield ReopenedPart(last, run, last=True)
+
+
+def _cut(changes: Sequence[TaskChange]) -> Iterator[Sequence[TaskChange]]:
+    begin = size = 0
+    for end, change in enumerate(changes):
+        if end - begin == PART_TASKS or size >= PART_BYTES:
+            yield changes[begin:end]
+            begin, size = end, 0
+        size += len(change.row.section)
+    if begin < len(changes):
+        yield changes[begin:]
 
 
 def write_reopened(tick: Tick, run: RunRow, part: ReopenedPart) -> bool:

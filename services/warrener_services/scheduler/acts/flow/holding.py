@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from warrener.kinds import Kind
-from warrener.runs import FINAL
+from warrener.runs import FINAL, RunState
 from warrener.states import Move, State
 from warrener.store.intents import What, Wish
 from warrener.store.runs import RunRow
@@ -27,7 +27,7 @@ def release_held(tick: Tick, begin: Callable[[Tick, TaskRow], None]) -> None:
         full = [] if throttle is None else throttle.full
         if throttle is None or "" in full or run in tick.book.paused:
             continue
-        for row in map(tick.row, tick.tx.tasks.held_of_run(run, _AT_ONCE, full)):
+        for row in map(tick.row, (*tick.tx.tasks.held_of_run(run, _AT_ONCE, full), *tick.held[run])):
             if not _is_held(row) or fail_damaged(tick, row) or throttle.room(row) < 1:
                 continue
             if row.kind == Kind.WORKFLOW:
@@ -58,13 +58,14 @@ def pause(tick: Tick, run: RunRow) -> bool:
         return True
     if run.paused_at is None:
         begin_pause(tick, run)
+        _tell(tick, run)
         _pass_down(tick, run, "pause")
     stored = tick.tx.tasks.ready_of_run(run.id, _AT_ONCE)
     known = [row for row in tick.book.ready.values() if row.run == run.id]
     for row in {row.ref: row for row in (*known, *map(tick.row, stored))}.values():
         if row.state is State.READY:
             tick.move(row, Move.HOLD, due_at=None)
-    return len(stored) < _AT_ONCE
+    return _or_next_tick(tick, is_done=len(stored) < _AT_ONCE)
 
 
 def resume(tick: Tick, run: RunRow) -> bool:
@@ -73,6 +74,7 @@ def resume(tick: Tick, run: RunRow) -> bool:
         return True
     if run.paused_at is not None:
         end_pause(tick, run)
+        _tell(tick, run)
         _pass_down(tick, run, "resume")
     return let_go(tick, run)
 
@@ -87,7 +89,20 @@ def let_go(tick: Tick, run: RunRow) -> bool:
     held = [row for row in rows.values() if _is_held(row)]
     for row in held:
         go_on(tick, row)
-    return len(stored) < _AT_ONCE or all(map(_is_held, held))
+    return _or_next_tick(tick, is_done=len(stored) < _AT_ONCE or all(map(_is_held, held)))
+
+
+def _or_next_tick(tick: Tick, *, is_done: bool) -> bool:
+    """Return whether all tasks are dealt with; if not, the next tick follows at once."""
+    if not is_done:
+        tick.book.look_by(tick.now)
+    return is_done
+
+
+def _tell(tick: Tick, run: RunRow) -> None:
+    """Tell watchers of a pause, or of its end. A run that is only accepted tells of its pause with its first event."""
+    if run.state == RunState.RUNNING:
+        tick.out.run_event(run)
 
 
 def _pass_down(tick: Tick, run: RunRow, what: What) -> None:

@@ -6,37 +6,38 @@ import json
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from warrener.errors import Cause
 from warrener.ids import RunId, TaskRef
 from warrener.kinds import Kind
 from warrener.messages.submissions import CancelRuns
 from warrener.runs import FINAL, RunMove, RunState
 from warrener.states import FINAL as FINAL_TASKS
 from warrener.states import IN_FLIGHT, Move, SkipReason, State
-from warrener.store.intents import EVERYTHING, Intent, Intervention, Wish, cancel_again
+from warrener.store.intents import EVERYTHING, REOPENING, Intent, Intervention, Wish, cancel_again
 from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
 from warrener.values.bounds import storable
 from warrener.values.json_text import compact
 from warrener.workflows.fields.policy import is_said
+from warrener.workflows.throttles import works_within
 from warrener_services.scheduler.acts.large_runs import LARGE_TASKS
 from warrener_services.scheduler.tick.tick import Tick
 
+from .adding import grown_by
 from .cancelling import cancel_task
 from .closing import close
 from .holding import begin_pause, end_pause, go_on, let_go, pause, resume
-from .reopening import Course, Unfit, course_of, refuse_busy, refuse_gone, reopen, with_maps
+from .reopening import Course, Unfit, course_of, fresh_maps, refuse_busy, refuse_gone, reopen, with_maps
 from .repeating import APPROVED
 from .revising import refuse_large, revise, take_new_form
-from .successors import ASKS, stand_in_line
+from .successors import is_asking, stand_in_line
 
-AT_ONCE = 2_000
+AT_ONCE = 1_000
 """How many tasks of a run a tick cancels, besides those in the book."""
-
+_WITHDRAWN = "the run was cancelled before it could go on"
 
 _OF_ENDS = frozenset({"retry", "rerun", "skip", "change", "add"})
 """Wishes that may open ended tasks again: what follows of the ends of this tick has to come first."""
-_IN_PARTS = frozenset({"retry", "rerun", "skip"})
-"""Those of them that a large run takes too, once it has ended: in parts."""
 
 
 def on_intent(tick: Tick, intent: Intent) -> bool:
@@ -44,10 +45,9 @@ def on_intent(tick: Tick, intent: Intent) -> bool:
     run = tick.runs.get(intent.run)
     if run is None:
         return True
-    if run.id in tick.expanded and intent.what != "cancel":
-        return False  # once the store has its tasks, and which of them needs which
-    if run.id in tick.edges or (run.id in tick.changes.pardoned and intent.what == "cancel"):
-        return False  # once the store knows which of its tasks go on again
+    if _has_to_be_stored(tick, run, intent):
+        tick.book.look_by(tick.now)
+        return False
     if intent.what in _OF_ENDS and tick.finished:
         close(tick)
     if _goes_on_in_parts(run, intent):
@@ -57,9 +57,16 @@ def on_intent(tick: Tick, intent: Intent) -> bool:
     return carry_out(tick, run, intent)
 
 
+def _has_to_be_stored(tick: Tick, run: RunRow, intent: Intent) -> bool:
+    """Tell whether the store has to know first what this tick has done: the tasks of the run, or which go on again."""
+    if intent.what == "cancel":
+        return run.id in tick.edges or run.id in tick.changes.pardoned
+    return run.id in tick.edges or run.id in tick.expanded
+
+
 def _goes_on_in_parts(run: RunRow, intent: Intent) -> bool:
     is_large = run.state in FINAL and run.tasks > LARGE_TASKS
-    return is_large and intent.what in _IN_PARTS and "digest" not in json.loads(intent.detail or "{}")
+    return is_large and intent.what in REOPENING and "digest" not in json.loads(intent.detail or "{}")
 
 
 def carry_out(tick: Tick, run: RunRow, intent: Intent) -> bool:
@@ -112,7 +119,7 @@ def cancel_run(tick: Tick, run_id: RunId, reason: str | None = None, *, everythi
     whole = run.state != RunState.ACCEPTED
     if whole:
         tick.runs.move(run, RunMove.CANCEL)
-    rows, are_all = tick.open_tasks(run, AT_ONCE)
+    rows, are_all = _some_open(tick, run, AT_ONCE)
     for row in rows:
         # A second cancel ends those that have begun.
         waits = run.closing is not None and is_said(row.policy, "closes")
@@ -123,18 +130,34 @@ def cancel_run(tick: Tick, run_id: RunId, reason: str | None = None, *, everythi
     return whole and are_all
 
 
+def _some_open(tick: Tick, run: RunRow, limit: int) -> tuple[list[TaskRow], bool]:
+    """Return some tasks that can be cancelled, and whether these are all; if not, the next tick follows at once."""
+    rows, are_all = tick.open_tasks(run, limit)
+    if not are_all:
+        tick.book.look_by(tick.now)
+    return rows, are_all
+
+
 def _halt(tick: Tick, run: RunRow, intent: Intent) -> bool:
     """Cancel the tasks of a run that have not begun, and with `everything` the others, too."""
     if run.state != RunState.RUNNING:
-        return True
+        return run.state != RunState.ACCEPTED  # a large run is halted once all of it is written
     everything = json.loads(intent.detail or "{}").get("everything")
     busy = sum(row.run == run.id for row in tick.book.in_flight.values())  # they stay open, and must not hide others
-    rows, are_all = tick.open_tasks(run, AT_ONCE + busy)
+    rows, are_all = _some_open(tick, run, AT_ONCE + busy + len(tick.tx.runs.children_of(run.id)))
+    rows = [row for row in rows if not is_said(row.policy, "closes") and not is_said(row.policy, "cleans")]
+    if not everything:
+        rows = [row for row in rows if row.state not in IN_FLIGHT and not works_within(row)]
+        cut_short = {row.parent for row in rows}
+        rows = [row for row in rows if not are_all or row.n in cut_short or not _has_all_items(tick, row)]
     for row in rows:
-        stays = is_said(row.policy, "closes") or is_said(row.policy, "cleans")
-        if (everything or row.state not in IN_FLIGHT) and not stays:
-            cancel_task(tick, row, intent.reason)
+        cancel_task(tick, row, intent.reason)
     return are_all
+
+
+def _has_all_items(tick: Tick, row: TaskRow) -> bool:
+    one = tick.book.maps.get(row.ref)
+    return row.state is State.DEFERRED and one is not None and 0 < one.row.made == one.row.size
 
 
 def _answer(tick: Tick, run: RunRow, intent: Intent) -> bool:
@@ -142,7 +165,7 @@ def _answer(tick: Tick, run: RunRow, intent: Intent) -> bool:
     if run.state in FINAL:
         raise Unfit(f"the run is {run.state}")
     row = _task(tick, run, intent)
-    if row.state is not State.DEFERRED or row.message != ASKS:
+    if not is_asking(row):
         raise Unfit(f"{row.name} is {row.state}, and waits for no answer")
     if intent.what == "approve" and row.kind == Kind.APPROVE:
         tick.move(row, Move.DECIDE, message=None, output=compact(json.loads(intent.detail or "{}").get("answer")))
@@ -167,8 +190,7 @@ def retry_run(tick: Tick, run_id: RunId) -> None:
     course = _whole(tick, run)
     again = set() if course is None else course.from_there(course.ended_badly or course.deciding)
     if course is not None and again:
-        take_new_form(tick, run, course, again)
-        reopen(tick, run, course, again)
+        reopen(tick, run, course, again, reshaped=take_new_form(tick, run, course, again))
 
 
 def _whole(tick: Tick, run: RunRow) -> Course | None:
@@ -184,6 +206,7 @@ def _rerun(tick: Tick, run: RunRow, intent: Intent) -> bool:
         raise Unfit(f"the run is {run.state}")
     if "digest" in detail:
         refuse_large(run)
+    _refuse_large_at_work(run)
     course = _whole(tick, run)
     if course is None:
         raise Unfit("the run is leaving the store")
@@ -196,17 +219,18 @@ def _rerun(tick: Tick, run: RunRow, intent: Intent) -> bool:
     again = named if alone else course.from_there(named or course.ended_badly)
     again, counted = with_maps(course, again, alone=alone) if named else (again, set[int]())
     if not again:
-        raise Unfit("no task of it failed")
+        raise Unfit("no task of it failed; name the tasks to run again, as with `--from TASK`")
+    again = course.with_aftermath(again) if alone else again
+    fresh = fresh_maps(course, again, named) if detail.get("fresh_items") else ()
     busy = course.at_work(again)
     if not detail.get("cancel"):
-        refuse_busy(busy)
+        refuse_busy(busy, "wait for its end, or stop it first with `--cancel`")
     for row in busy:
         if row.state is not State.CANCELLING:
             cancel_task(tick, row, "it runs again")
     if busy or course.waits_for_a_cancel(again):
         return False  # once they have stopped
-    take_new_form(tick, run, course, again)
-    reopen(tick, run, course, again, counted=counted)
+    reopen(tick, run, course, again, reshaped=take_new_form(tick, run, course, again, fresh), counted=counted)
     return True
 
 
@@ -242,10 +266,14 @@ def _skip(tick: Tick, run: RunRow, intent: Intent) -> bool:
     if run.state in (RunState.ACCEPTED, RunState.CANCELLING):
         raise Unfit(f"the run is {run.state}")
     row = _task(tick, run, intent)
-    if row.state in IN_FLIGHT or row.state in (State.SUCCEEDED, State.SKIPPED, State.DEFERRED):
-        raise Unfit(f"{row.name} is {row.state}")
+    if row.state in (*IN_FLIGHT, State.SUCCEEDED, State.SKIPPED, State.DEFERRED) and not is_asking(row):
+        raise Unfit(f"only a task that waits or has failed can be skipped; the state of {row.name} is {row.state}")
+    if row.kind == Kind.SWITCH and detail.get("succeeded"):
+        _refuse_other_case(row, detail.get("output"))
     as_succeeded = {"output": json.dumps(detail.get("output"))} if detail.get("succeeded") else None
+    grown = grown_by(tick, run, row, detail.get("output")) if as_succeeded else None
     if row.state in FINAL_TASKS:
+        _refuse_large_at_work(run)
         course = _whole(tick, run)
         if course is None:
             raise Unfit("the run is leaving the store")
@@ -255,17 +283,42 @@ def _skip(tick: Tick, run: RunRow, intent: Intent) -> bool:
         if course.waits_for_a_cancel(again):
             return False
         instead = {row.n: lambda: _pass_over(tick, ended, as_succeeded)}
-        reopen(tick, run, course, again, instead=instead, counted=counted)
+        if grown is None:
+            reshaped = take_new_form(tick, run, course, again, but=row.n)
+            reopen(tick, run, course, again, instead=instead, reshaped=reshaped, counted=counted)
+        else:
+            revise(tick, run, course, grown, again, instead=instead)
     else:
+        if grown is not None:
+            tick.note(row)  # so that the course has this very row
+            revise(tick, run, course_of(tick, run), grown)
         if run.closing is not None and is_said(row.policy, "closes"):
             run.closing = run.closing - 1 or None
         _pass_over(tick, row, as_succeeded)
     return True
 
 
+def _refuse_other_case(switch: TaskRow, output: Any) -> None:
+    """Raise Unfit unless an output names a case of a switch: else every branch would be skipped without a word."""
+    fields = json.loads(switch.section)["template"]
+    cases = sorted({*fields["cases"].values(), fields.get("default")} - {None})
+    if output not in cases:
+        raise Unfit(f"the output of {switch.name} is the case that it chooses; give one of {compact(cases[:20])}")
+
+
+def _refuse_large_at_work(run: RunRow) -> None:
+    """Raise Unfit if a run is too large to open tasks of it again while others of it are at work."""
+    if run.state not in FINAL and run.tasks > LARGE_TASKS:
+        raise Unfit(
+            f"the run has {run.tasks:,} tasks; those of more than {LARGE_TASKS:,} can run again once the run has ended"
+        )
+
+
 def _pass_over(tick: Tick, row: TaskRow, as_succeeded: Mapping[str, Any] | None) -> None:
     if row.state is State.READY:
         tick.move(row, Move.HOLD, due_at=None)
+    elif is_asking(row):
+        tick.move(row, Move.UNDEFER, message=None)
     if as_succeeded is not None:
         tick.move(row, Move.DECIDE, **as_succeeded)
     else:
@@ -290,18 +343,28 @@ def _numbers(course: Course, names: list[str]) -> set[int]:
 
 
 def _cancel(tick: Tick, run: RunRow, intent: Intent) -> bool:
-    if run.reopens:  # else the parts come first: thinking them through has failed
-        _withdraw(tick, run, intent)
+    if run.reopens and not _withdraw(tick, run, intent):  # else the parts come first: thinking them through has failed
+        return False
     return cancel_run(tick, run.id, intent.reason, everything=intent.detail == EVERYTHING)
 
 
-def _withdraw(tick: Tick, run: RunRow, cancel: Intent) -> None:
-    """Let a run stay as it ended, though people wanted before that it goes on."""
-    end_pause(tick, run)
+def _withdraw(tick: Tick, run: RunRow, cancel: Intent) -> bool:
+    """Let a run stay as it ended, though people wanted before that it goes on; return whether that is done.
+
+    Tasks that were opened by then are cancelled; the run keeps the counts that it ended with.
+    """
     for one in tick.tx.intents.of_run(run.id):
-        if one.id < cancel.id and one.what in _IN_PARTS:
+        if one.id < cancel.id and one.what in REOPENING:
             tick.changes.done.append(one.id)
-            _keep(tick, one, "the run was cancelled before it could go on")
+            tick.book.aside.pop((run.id, one.id), None)  # SQLite may give the next one this number
+            _keep(tick, one, _WITHDRAWN)
+    rows, are_all = _some_open(tick, run, AT_ONCE)
+    for row in rows:
+        tick.note(row)
+        row.state, row.cause, row.message, row.finished_at = State.CANCELLED, Cause.CANCELLED, _WITHDRAWN, tick.now
+    if are_all:
+        end_pause(tick, run)
+    return are_all
 
 
 def _retry(tick: Tick, run: RunRow, _: Intent) -> bool:

@@ -7,7 +7,7 @@ costs rows in proportion to the items that run and are done.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from datetime import timedelta
 from typing import Any
 
@@ -22,7 +22,7 @@ from warrener.store.maps import ItemsRow, MapRow
 from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
 from warrener.values.json_text import Json, compact
-from warrener.workflows.fields.policy import Policy, is_said, policy_of
+from warrener.workflows.fields.policy import is_said, policy_of
 from warrener.workflows.items import MAX_ITEMS_CHARACTERS, Part, cut, items_of, key_of, read_part
 from warrener.workflows.packed import Ends, context_of, is_wanted, rendered
 from warrener.workflows.templates.filters import Budget, TemplateProblem
@@ -33,6 +33,7 @@ from warrener_services.scheduler.tick.tick import Tick
 
 from .cancelling import cancel_task
 from .children import begin_child
+from .readers import begin_reader, lines_of
 
 _GROWS = timedelta(seconds=1)
 """How long a map waits while its run is still being written, or was just revised: until then, the store does not know
@@ -50,24 +51,50 @@ def open_map(tick: Tick, row: TaskRow, packed: dict[str, Any], ends: Ends) -> No
         row.due_at = tick.now + _GROWS
         return
     fields = packed["for_each"]
-    if tick.book.maps.get(row.ref) is None:
-        size, items = fields.get("size"), None
-        if "of" in fields:
-            if _follows_nothing(tick, row, TaskRef(row.run, fields["of"])):
-                return
-            size = _size_of(tick, row, TaskRef(row.run, fields["of"]))
-        elif size is None:
-            items = _found(tick, row, packed, ends)
-            size = len(items)
-            keep_items(tick, row.run, row.n, cut(items))
-        if not size:
-            tick.move(row, Move.DECIDE, output="[]")
-            return
-        taken = max([tick.tx.maps.last_number(row.run), *tick.reserved(row.run)])
-        one = OpenMap(MapRow(row.run, row.n, row.shard, taken + 1, size), bounds_of(fields), items=items or [])
-        tick.keep_map(one.row, is_new=True)
-        tick.book.maps.add(one)
-    tick.move(row, Move.DEFER, due_at=None)
+    if tick.book.maps.get(row.ref) is not None:
+        _wait_for_items(tick, row)
+    elif "made_by" in fields:
+        _add(tick, OpenMap(MapRow(row.run, row.n, row.shard, _free_number(tick, row.run), 0)))
+        tick.move(row, Move.DEFER, due_at=None)
+    elif "of" in fields:
+        if not _follows_nothing(tick, row, followed := TaskRef(row.run, fields["of"])):
+            _open(tick, row, fields, _size_of(tick, row, followed), [])
+    elif "size" in fields:
+        _open(tick, row, fields, fields["size"], [])
+    else:
+        _find_and_open(tick, row, fields, context_of(packed, ends))
+
+
+def _find_and_open(tick: Tick, row: TaskRow, fields: dict[str, Any], context: dict[str, Json]) -> None:
+    try:
+        items = items_of(fields, context, Budget(MAX_ITEMS_CHARACTERS, tick.effort()))
+    except TemplateProblem as problem:
+        raise TaskFailed(Cause.TEMPLATE, f"task '{row.name}', for_each: {problem}") from problem
+    keep_items(tick, row.run, row.n, cut(items))
+    _open(tick, row, fields, len(items), items)
+
+
+def _open(tick: Tick, row: TaskRow, fields: dict[str, Any], size: int, at_hand: list[Json]) -> None:
+    if not size:
+        tick.move(row, Move.DECIDE, cause=None, output="[]")
+        return
+    first = _free_number(tick, row.run)
+    _add(tick, OpenMap(MapRow(row.run, row.n, row.shard, first, size), bounds_of(fields), items=at_hand))
+    _wait_for_items(tick, row)
+
+
+def _free_number(tick: Tick, run: RunId) -> int:
+    return max([tick.tx.maps.last_number(run), *tick.reserved(run)]) + 1
+
+
+def _add(tick: Tick, one: OpenMap) -> None:
+    tick.keep_map(one.row, is_new=True)
+    tick.book.maps.add(one)
+
+
+def _wait_for_items(tick: Tick, row: TaskRow) -> None:
+    if row.state is not State.DEFERRED:  # else it has waited for its reader
+        tick.move(row, Move.DEFER, due_at=None)
     tick.book.maps.look_at(row.ref)
     if row.fanout:
         tick.opened.append(row)
@@ -77,6 +104,9 @@ def keep_items(tick: Tick, run: RunId, n: int, parts: Iterable[Part]) -> None:
     """Keep the items of a map, in place of those that it had before."""
     rows = [ItemsRow(run, n, first, text) for first, text in parts]
     gone = {*tick.tx.maps.parts(TaskRef(run, n))} - {row.first for row in rows}
+    if tick.recent(TaskRef(run, n)) is not None:  # this tick may have kept another list
+        tick.changes.new_items[:] = [part for part in tick.changes.new_items if part.n != n or part.run != run]
+        tick.changes.old_items[:] = [part for part in tick.changes.old_items if part[:2] != (run, n)]
     tick.changes.old_items.extend((run, n, first) for first in gone)
     tick.changes.new_items.extend(rows)
 
@@ -103,13 +133,6 @@ def _size_of(tick: Tick, row: TaskRow, followed: TaskRef) -> int:
         says = f"{before.name} was passed over, and has no items that it could follow; rerun that one"
         raise TaskFailed(Cause.TEMPLATE, f"task '{row.name}': {says}")
     return 0
-
-
-def _found(tick: Tick, row: TaskRow, packed: dict[str, Any], ends: Ends) -> list[Json]:
-    try:
-        return items_of(packed["for_each"], context_of(packed, ends), Budget(MAX_ITEMS_CHARACTERS, tick.effort()))
-    except TemplateProblem as problem:
-        raise TaskFailed(Cause.TEMPLATE, f"task '{row.name}', for_each: {problem}") from problem
 
 
 def map_row(tick: Tick, ref: TaskRef) -> MapRow | None:
@@ -142,7 +165,7 @@ def end_item(tick: Tick, row: TaskRow) -> None:
 def _map_of(tick: Tick, item: TaskRow) -> OpenMap | None:
     """Return the map of an item while it goes on; None for an item of an earlier list."""
     one = None if item.parent is None else tick.book.maps.get(TaskRef(item.run, item.parent))
-    return one if one is not None and one.row.first <= item.n < one.row.first + one.row.size else None
+    return one if one is not None and one.row.counts(item.n) else None
 
 
 def reopen_item(tick: Tick, row: TaskRow) -> None:
@@ -164,7 +187,7 @@ def close_map(tick: Tick, ref: TaskRef) -> None:
 
 
 def forget_items(tick: Tick, row: TaskRow) -> None:
-    """Forget the items that a map had before, if it has run again and ended without any."""
+    """Forget the items that a map had before, if it has run again and ended without any, or is a map no more."""
     if row.templated and '"for_each"' in row.section and (old := map_row(tick, row.ref)) is not None:
         tick.keep_map(MapRow(row.run, row.n, row.shard, old.first + old.size, 0, is_open=False), is_new=True)
 
@@ -210,6 +233,9 @@ def _go_on(tick: Tick, one: OpenMap, run: RunRow) -> None:
         return
     if run.state != RunState.RUNNING and not any(is_said(pattern.policy, what) for what in ("closes", "cleans")):
         return  # it is about to be cancelled
+    if not one.row.size:
+        _read_file(tick, one.row, pattern, run)
+        return
     follows = "of" in pattern.packed["for_each"]
     have_all = follows and _follow_items(tick, one, pattern, run)
     if have_all or is_over(one.row, one.bounds):
@@ -221,10 +247,31 @@ def _go_on(tick: Tick, one: OpenMap, run: RunRow) -> None:
         _begin_some(tick, one, pattern, run)
 
 
+def _read_file(tick: Tick, row: MapRow, pattern: Pattern, run: RunRow) -> None:
+    """Begin the reader of a map; once that has ended, open the map with the lines."""
+    stored = tick.tx.tasks.load([row.ref, row.reader])
+    task = tick.row(stored[row.ref])
+    tick.keep_map(row, is_new=True)  # its first number changes
+    try:
+        if not row.made:
+            begin_reader(tick, pattern, n := _free_number(tick, run.id))
+            row.first, row.made = n, 1
+            _count_in(tick, run, row, 1)
+        elif row.ended and tick.recent(row.reader) is not None:
+            tick.later.add(row.ref)  # once the store has its last page
+        elif row.ended:
+            keep_items(tick, run.id, row.reader.n, ())
+            fields = {**pattern.packed["for_each"], "over": lines_of(tick, stored[row.reader])}
+            row.first += 1  # the reader is of the past, also if the list is empty
+            _find_and_open(tick, task, fields, context_of(pattern.packed, pattern.ends))
+    except TaskFailed as error:
+        tick.move(task, Move.FAIL, cause=error.cause, message=str(error))
+
+
 def _begin_some(tick: Tick, one: OpenMap, pattern: Pattern, run: RunRow) -> None:
     """Begin as many items as there is room for."""
     row = one.row
-    line = tick.book.window(pattern.task.lane)
+    line = tick.book.window(pattern.task.line)
     # Others would wait for the throttle of their run, each as a row.
     number = min(room(row, one.bounds, is_line_short=line.is_short), tick.room_for(pattern.task))
     begun = 0
@@ -254,7 +301,8 @@ def _follow_items(tick: Tick, one: OpenMap, pattern: Pattern, run: RunRow) -> bo
     """
     row, fields = one.row, pattern.packed["for_each"]
     followed = map_row(tick, TaskRef(run.id, fields["of"]))
-    assert followed is not None
+    if followed is None:
+        return True  # it runs again alone, and has no list now
     places = range(row.made, min(followed.made, row.made + AT_ONCE))
     refs = [TaskRef(run.id, followed.first + place) for place in places]
     stored = tick.tx.tasks.load([ref for ref in refs if tick.recent(ref) is None])
@@ -276,13 +324,8 @@ def _follow_items(tick: Tick, one: OpenMap, pattern: Pattern, run: RunRow) -> bo
 
 def _begin_behind(tick: Tick, one: OpenMap, pattern: Pattern, item: Json, before: TaskRow) -> None:
     """Make the task of an item that waits for one of another map."""
-    fields, packed = pattern.packed["for_each"], pattern.packed
     row = _item(one, pattern, f"{pattern.task.name}[{before.name.partition('[')[2]}")
-    ends = {**packed["ends"], fields["task"]: before.n}
-    kept = {name: value for name, value in packed.items() if name not in ("for_each", "when")}
-    more = {"when": fields["when"]} if "when" in fields else {}
-    # Its templates stay open: if the other item runs again, its output may be another one.
-    row.section = compact({**kept, **more, "ends": ends, "item": {fields["as"]: item}, "attempt": True})
+    row.section = compact(open_section(pattern.packed, item, behind=before.n))
     row.templated, row.unmet = True, 1
     one.row.made += 1
     tick.insert(row)
@@ -300,7 +343,7 @@ def _item(one: OpenMap, pattern: Pattern, name: str) -> TaskRow:
     """Return the row of the next item of a map."""
     like = pattern.task
     return TaskRow(
-        run=like.run, n=one.row.first + one.row.made, shard=like.shard, name=name, kind=like.kind, lane=like.lane,
+        run=like.run, n=one.row.first + one.row.made, shard=like.shard, name=name, kind=like.kind, lane=like.line,
         workflow=like.workflow, section="{}", templated=False, policy=pattern.policy, priority=like.priority,
         weight=like.weight, deadline_at=like.deadline_at, fanout=pattern.followers, state=State.WAITING, unmet=0,
         level=like.level, minus_path_s=like.minus_path_s, project=like.project, parent=like.n,
@@ -308,21 +351,24 @@ def _item(one: OpenMap, pattern: Pattern, name: str) -> TaskRow:
 
 
 def _read(tick: Tick, one: OpenMap) -> Pattern | None:
-    """Read what the items of a map have in common; None if the map has ended meanwhile, or is left aside."""
+    """Read what the items of a map have in common; None if the map waits again, has ended, or is left aside."""
     stored = tick.tx.tasks.load([one.row.ref]).values()
     task = next(map(tick.row, sound(tick.book, list(stored), tick.now)), None)
-    if task is None or task.state in FINAL:
+    if task is None or task.state in FINAL or task.state is State.WAITING:
         return None
     packed = json.loads(task.section)
-    # An item fails for itself: only the map counts, as its bounds say.
-    its = {"allow_failure": True, "recovers": False, "join": Policy().join, "delay_s": None, "approve": None}
-    own = policy_of(task.policy).model_copy(update=its)
     one.bounds, one.stops = bounds_of(packed["for_each"]), task.cause == Cause.CANCELLED
     ends = tick.ends_of(task.run, packed)
     behind = tick.tx.tasks.successors([task.ref]) if task.fanout else ()
     followers = sum(condition == EACH for _, condition, _ in behind)
-    one.pattern = Pattern(task, own.model_dump_json(exclude_defaults=True), packed, ends, followers)
+    one.pattern = Pattern(task, policy_of_items(task), packed, ends, followers)
     return one.pattern
+
+
+def policy_of_items(its_map: TaskRow) -> str:
+    """Return the policy of a map's items. An item fails for itself: only the map counts, as its bounds say."""
+    policy = policy_of(its_map.policy).model_copy(update={"allow_failure": True})
+    return policy.model_dump_json(exclude_defaults=True, exclude={"recovers", "join", "delay_s", "approve", "outdated"})
 
 
 def _has_items(tick: Tick, one: OpenMap, of: int | None = None) -> bool:
@@ -334,8 +380,9 @@ def _has_items(tick: Tick, one: OpenMap, of: int | None = None) -> bool:
     if row.made >= row.size:
         return False
     if not one.begins <= row.made < one.begins + len(one.items):
-        part = tick.tx.maps.items(row.ref if of is None else TaskRef(row.run, of), row.made)
-        if part is None:
+        ref = row.ref if of is None else TaskRef(row.run, of)
+        is_new = any((part.run, part.n) == ref for part in tick.changes.new_items)  # the store may have an old list
+        if is_new or (part := tick.tx.maps.items(ref, row.made)) is None:
             tick.later.add(row.ref)
             return False
         one.begins, one.items = part.first, read_part(part.items)
@@ -354,26 +401,32 @@ def _begin(tick: Tick, one: OpenMap, pattern: Pattern, item: Json) -> None:
         context = context_of(packed, pattern.ends)
         row.name = f"{like.name}[{key_of(fields, place, item, context, tick.effort())}]"
         if not is_wanted(packed, pattern.ends, named, work=tick.effort()):
-            message = f"its condition does not hold: {fields['when']}"
-            tick.move(row, Move.SKIP, cause=SkipReason.WHEN, message=message)
+            row.section, row.templated = compact(open_section(packed, item)), True  # for a rerun
+            tick.move(row, Move.SKIP, cause=SkipReason.WHEN, message=f"its condition does not hold: {fields['when']}")
             return
         row.section = written(row, rendered(packed, pattern.ends, named, work=tick.effort()))
         if packed.get("attempt"):  # each attempt is filled in anew
-            _keep_open(row, packed, named)
+            row.section, row.templated = compact(open_section(packed, item)), True
         if row.kind == Kind.WORKFLOW:
             begin_child(tick, row)
             return
     except (TaskFailed, TemplateProblem) as error:
-        _keep_open(row, packed, named)  # for a retry
+        row.section, row.templated = compact(open_section(packed, item)), True  # for a retry
         tick.move(row, Move.FAIL, cause=Cause.TEMPLATE, message=str(error))
         return
     tick.make_ready(row, Move.NEEDS_MET)
 
 
-def _keep_open(row: TaskRow, packed: dict[str, Any], named: dict[str, Json]) -> None:
-    """Keep the templates of an item in its row, and the item."""
-    kept = {name: value for name, value in packed.items() if name not in ("for_each", "when")}
-    row.section, row.templated = compact({**kept, "item": named}), True
+def open_section(packed: Mapping[str, Any], item: Json, *, behind: int | None = None) -> dict[str, Json]:
+    """Return the section of an item with its templates open; `behind`: the number of the item that it follows."""
+    fields = packed["for_each"]
+    section = {name: value for name, value in packed.items() if name not in ("for_each", "when")}
+    section["item"] = {fields["as"]: item}
+    if "when" in fields:
+        section["when"] = fields["when"]
+    if behind is not None:  # they stay open: if the other item runs again, its output may be another one
+        section |= {"ends": {**packed["ends"], fields["task"]: behind}, "attempt": True}
+    return section
 
 
 def _end(tick: Tick, one: OpenMap) -> None:
@@ -383,10 +436,10 @@ def _end(tick: Tick, one: OpenMap) -> None:
         tick.move(task, Move.CANCEL)
         return
     if is_tolerated(row, one.bounds):
-        tick.move(task, Move.DECIDE)
+        tick.move(task, Move.DECIDE, cause=None)
         return
     allowed = f"; tolerate allows {one.bounds.tolerate}" if one.bounds.tolerate else ""
-    tick.move(task, Move.FAIL, message=f"{row.failed:,} of its {row.size:,} items failed{allowed}")
+    tick.move(task, Move.FAIL, cause=None, message=f"{row.failed:,} of its {row.size:,} items failed{allowed}")
 
 
 def _cancel_items(tick: Tick, one: OpenMap) -> None:

@@ -10,23 +10,29 @@ from dataclasses import dataclass
 from operator import itemgetter
 
 from warrener.errors import Cause
+from warrener.ids import TaskRef
+from warrener.rules.behind import all_behind
 from warrener.rules.joins import BEGAN, EACH, WELL
-from warrener.rules.reach import reach
 from warrener.runs import COUNTS_AS_CANCELLED, COUNTS_AS_FAILED, HALTED, RunMove
 from warrener.runs import FINAL as FINAL_RUNS
 from warrener.states import FINAL, IN_FLIGHT, Move, SkipReason, State
+from warrener.store.maps import MapRow
 from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
 from warrener.workflows.definition import Definition
 from warrener.workflows.fields.policy import is_said, policy_of
 from warrener.workflows.submission import facts_of
+from warrener_services.scheduler.acts.placing.lost_sites import leave_if_lost
 from warrener_services.scheduler.book.soundness import fault_of
 from warrener_services.scheduler.tick.alerts import task_reopened
 from warrener_services.scheduler.tick.tick import Tick
 
 from .maps import close_map, known_map, map_row, reopen_item, reopen_map
+from .outcomes import recall_outcome
+from .readers import is_reader
+from .reforming import reform_items
 from .repeating import begin_anew
-from .successors import ASKS, is_joining, stand_in_line, take_in
+from .successors import is_asking, is_joining, stand_in_line, take_in
 
 _ENDS_ASKED = re.compile(r"\btasks\s*[.\[]")
 _NOTHING: Mapping[int, Callable[[], None]] = {}
@@ -63,6 +69,10 @@ class Course:
         """The tasks that begin once all others have ended."""
         return {n for n, row in self.rows.items() if row.parent is None and is_said(row.policy, "closes")}
 
+    def only_closes(self, tasks: Iterable[int]) -> bool:
+        """Tell whether all of these are closing tasks, or their items."""
+        return all(is_said(self.rows[n].policy, "closes") for n in tasks)
+
     def from_there(self, tasks: Iterable[int]) -> set[int]:
         """Return these tasks and everything that follows them, the closing tasks included."""
         closing = self.closing
@@ -72,7 +82,22 @@ class Course:
             if condition in (BEGAN, WELL) and self.rows[n].attempt and _takes_back(self.rows[n]):
                 behind[n].append(need)  # what was cleaned up, or undone, has to be made anew
         begin = set(tasks)
-        return reach(begin if begin <= closing else begin | closing, behind.__getitem__)
+        return all_behind(begin if self.only_closes(begin) else begin | closing, behind.__getitem__)
+
+    def with_aftermath(self, tasks: set[int]) -> set[int]:
+        """Return these tasks, their clean-ups, and the closing tasks. Another task is not undone a second time."""
+        if self.only_closes(tasks):
+            return tasks
+        own = {n for need, n, on in self.needs if need in tasks and on in (BEGAN, WELL) and _takes_back(self.rows[n])}
+        return tasks | own | {n for n in self.closing if not (self.rows[n].attempt and _takes_back(self.rows[n]))}
+
+    def items_among(self, tasks: Iterable[int]) -> dict[int, list[TaskRow]]:
+        """Return the items among these tasks, by the numbers of their maps."""
+        items: dict[int, list[TaskRow]] = defaultdict(list)
+        for row in map(self.rows.__getitem__, sorted(tasks)):
+            if row.parent is not None:
+                items[row.parent].append(row)
+        return items
 
     def waits_for_a_cancel(self, again: Collection[int]) -> bool:
         """Tell whether these tasks need one that is still being cancelled: they would never hear of its end."""
@@ -88,7 +113,7 @@ class Course:
         return [
             row
             for n, row in self.rows.items()
-            if (n in again and (row.state in IN_FLIGHT or (row.state is State.DEFERRED and row.message != ASKS)))
+            if (n in again and (row.state in IN_FLIGHT or (row.state is State.DEFERRED and not is_asking(row))))
             or (row.parent in again and row.state not in FINAL)
         ]
 
@@ -101,10 +126,10 @@ def _takes_back(row: TaskRow) -> bool:
     return is_said(row.policy, "cleans") or is_said(row.policy, "undoes")
 
 
-def refuse_busy(busy: Sequence[TaskRow]) -> None:
+def refuse_busy(busy: Sequence[TaskRow], advice: str = "wait for its end") -> None:
     """Raise Unfit if tasks are at work that would run again."""
     if busy:
-        raise Unfit(f"{busy[0].name} is {busy[0].state}, and would run twice")
+        raise Unfit(f"{busy[0].name} is {busy[0].state}, and would run twice; {advice}")
 
 
 def refuse_gone(tick: Tick, course: Course, named: Iterable[int]) -> None:
@@ -125,6 +150,8 @@ def course_of(tick: Tick, run: RunRow) -> Course:
     as cancelled, so whoever goes on opens it again. Raises ValueError for a damaged row: others depend on what it says.
     """
     rows = {row.n: row for row in tick.tasks_of(run.id)}
+    if run.id in tick.edges:  # this tick has revised it, and the store lacks the added tasks
+        rows |= {row.n: row for row in tick.touched(run.id)}
     for row in rows.values():
         if (fault := fault_of(row)) is not None:
             raise ValueError(f"the row of {row.name} is damaged: {fault}")
@@ -141,12 +168,13 @@ def course_of(tick: Tick, run: RunRow) -> Course:
 def _old_items(tick: Tick, rows: Mapping[int, TaskRow]) -> set[int]:
     """Return the items that their maps do not have any more, since these have found others: nothing leads to them."""
     maps = {rows[row.parent].ref for row in rows.values() if row.parent is not None}
-    present = dict(tick.tx.maps.load(maps))
-    for ref in maps:
-        if (one := known_map(tick, ref)) is not None:
-            present[ref] = one
-    lists = {ref.n: range(one.first, one.first + one.size) for ref, one in present.items()}
+    lists = {ref.n: range(one.first, one.first + one.size) for ref, one in _maps(tick, maps).items()}
     return {n for n, row in rows.items() if row.parent is not None and n not in lists.get(row.parent, ())}
+
+
+def _maps(tick: Tick, refs: Collection[TaskRef]) -> dict[TaskRef, MapRow]:
+    """Return the maps among some tasks, as this tick left them."""
+    return {**tick.tx.maps.load(refs), **{ref: one for ref in refs if (one := known_map(tick, ref)) is not None}}
 
 
 def with_maps(course: Course, again: set[int], *, alone: bool = False) -> tuple[set[int], set[int]]:
@@ -163,6 +191,17 @@ def with_maps(course: Course, again: set[int], *, alone: bool = False) -> tuple[
     return again, counted
 
 
+def fresh_maps(course: Course, again: set[int], named: set[int]) -> set[int]:
+    """Return the maps among these tasks, to find their items anew; raises Unfit without any, or for a named item."""
+    for row in map(course.rows.__getitem__, sorted(named)):
+        if row.parent is not None:
+            raise Unfit(f"{row.name} is one item; for fresh items name its map, {course.rows[row.parent].name}")
+    maps = {n for n in again if _is_map(course.rows[n])}
+    if not maps:
+        raise Unfit("fresh items are for maps, and none would run again; name the map")
+    return maps
+
+
 def reopen(
     tick: Tick, run: RunRow, course: Course, again: set[int], *,
     instead: Mapping[int, Callable[[], None]] = _NOTHING, reshaped: Collection[int] = (), counted: Collection[int] = (),
@@ -170,13 +209,13 @@ def reopen(
     """Let a run go on with these tasks; the others stay as they are.
 
     None of them may be at work. `instead`: what happens to a task in place of its work. `reshaped`: those that have
-    another form than before. `counted`: maps of which no items run again but those that are named.
+    another form than before, or find their items anew. `counted`: maps of which only the named items run again.
     """
     rows, needs = course.rows, course.needs
     for n in again:
         reopen_item(tick, rows[n])
     behind_those = (n for need, n, _ in needs if need in instead)  # a map that is passed over has no items any more
-    anew = _with_another_list(course, again, {*reshaped, *behind_those})
+    anew = with_another_list(course, again, {*reshaped, *behind_those})
     again = again | _items_again(tick, course, again, anew, passed_over=instead.keys(), counted=counted)
     left_out = {n for n in course.ended_badly if rows[n].parent in anew & again}
     again |= left_out
@@ -187,9 +226,14 @@ def reopen(
     _open_sections(tick, run, [rows[n] for n in sorted(behind) if not rows[n].templated], numbers)
     _count_out(run, rows, again)
     _open(tick, run, course, again)
+    if course.only_closes(again):
+        recall_outcome(tick, run, rows.values(), [rows[n] for n in sorted(again)])
     unmet = Counter(n for _, n, _ in needs) + Counter(_close_later(run, course, again))
     for n in sorted(again):
         _reopen(tick, rows[n], unmet[n])
+    for n, items in course.items_among(again - left_out).items():
+        if _is_map(rows[n]) and not (n in anew and n in again):
+            reform_items(tick, rows[n], items)
     for act in instead.values():
         act()
     for n in sorted(left_out):
@@ -200,12 +244,14 @@ def reopen(
     for n in sorted(again - unmet.keys()):
         if rows[n].state is State.WAITING:
             stand_in_line(tick, rows[n])
+    leave_if_lost(tick, run, rows.values())
     tick.changes.pardoned.append(run.id)
 
 
 def _is_there(tick: Tick, need: TaskRow, condition: str | None) -> bool:
     """Tell whether a need has come already: an end, or the items of a map that another one follows."""
-    is_open = need.state is State.DEFERRED and tick.book.maps.get(need.ref) is not None  # else it waits for a person
+    one = tick.book.maps.get(need.ref) if need.state is State.DEFERRED else None
+    is_open = one is not None and one.row.size > 0  # else it waits for a person, or for its reader
     return need.state in FINAL or (condition == EACH and is_open)
 
 
@@ -230,8 +276,8 @@ def _open(tick: Tick, run: RunRow, course: Course, again: set[int]) -> None:
 def _close_later(run: RunRow, course: Course, again: set[int]) -> set[int]:
     """Let the closing tasks among these wait for all others, unless all others have ended; return them."""
     closing = course.closing
-    have_ended = all(row.state in FINAL for n, row in course.rows.items() if n not in closing)
-    if run.closing is None and again <= closing and have_ended:
+    unfinished = (n for n, row in course.rows.items() if row.state not in FINAL)
+    if run.closing is None and course.only_closes((*again, *unfinished)):
         return set()
     unbegun = {n for n in closing if n in again or (run.closing is not None and course.rows[n].state not in FINAL)}
     run.closing = len(unbegun) or None
@@ -249,9 +295,12 @@ def _count_out(run: RunRow, rows: Mapping[int, TaskRow], again: set[int]) -> Non
         run.cancelled -= row.state in COUNTS_AS_CANCELLED
 
 
-def _with_another_list(course: Course, again: set[int], reshaped: Collection[int]) -> set[int]:
+def with_another_list(course: Course, again: set[int], reshaped: Collection[int]) -> set[int]:
     """Return the tasks that find their items anew if they are maps."""
     anew = {n for need, n, condition in course.needs if need in again and condition != EACH}
+    if not course.only_closes(again):
+        anew |= course.closing & again  # the old items would not wait for the work
+    anew |= {row.parent for n in course.ended_badly if (row := course.rows[n]).parent is not None and is_reader(row)}
     return _behind(course, {*anew, *reshaped}, lambda _, condition: condition == EACH)
 
 
@@ -270,7 +319,7 @@ def _items_again(
     ended = [course.rows[n].ref for n in again - anew.union(passed_over) if course.rows[n].state in FINAL]
     partly = {n for need, n, condition in course.needs if need in again and condition == EACH}
     # A task that was revised may have been a map before.
-    maps = {ref: one for ref, one in tick.tx.maps.load(ended).items() if _is_map(course.rows[ref.n])}
+    maps = {ref: one for ref, one in _maps(tick, ended).items() if _is_map(course.rows[ref.n])}
     for ref, one in maps.items():
         if ref.n in counted:
             continue
@@ -298,16 +347,17 @@ def _behind(course: Course, begin: set[int], follows: Callable[[int, str | None]
     for need, n, condition in course.needs:
         if follows(n, condition):
             followers[need].append(n)
-    return reach(begin, followers.__getitem__)
+    return all_behind(begin, followers.__getitem__)
 
 
 def _open_sections(tick: Tick, run: RunRow, rows: Sequence[TaskRow], numbers: Mapping[str, int]) -> None:
     """Open the templates of tasks again that were filled in with ends which may change now."""
     begun = [row for row in rows if row.state not in (State.UPSTREAM_FAILED, State.SKIPPED)]
-    definition = tick.tx.runs.definition(run.digest) if begun else None
+    definition = tick.runs.definition(run.digest) if begun else None
     if definition is None or _ENDS_ASKED.search(definition) is None:
         return  # no template of it has an end of another task
     plan = Definition.accepted(definition).plan(json.loads(run.params), run=facts_of(run)).renumbered(numbers)
+    plan = tick.fitted(plan, late=True)
     tasks = {task.name: task for task in plan.tasks}
     for row in begun:
         task = tasks.get(row.name)
@@ -332,7 +382,7 @@ def _reopen(tick: Tick, row: TaskRow, unmet: int) -> None:
     for name, value in _BEGINNING.items():
         setattr(row, name, value)
     row.unmet = unmet
-    if is_said(row.policy, "repeats"):
+    if is_said(row.policy, "repeats") and not is_reader(row):
         begin_anew(tick, row)
 
 

@@ -15,6 +15,8 @@ from warrener.workflows.fields.repeat import FIRST
 from warrener.workflows.packed import is_done
 from warrener_services.scheduler.tick.tick import Tick
 
+from .readers import is_reader, keep_page
+
 _SOON = timedelta(seconds=1)
 """When a job that asks to be continued begins again: one that does so at once must not keep a scheduler busy."""
 APPROVED = "approved"
@@ -25,6 +27,9 @@ def begins_again(tick: Tick, row: TaskRow, output: str) -> bool:
     """Let a task that worked once more begin again, or fail, if it has `repeat`; return False if it is done."""
     if not is_said(row.policy, "repeats"):
         return False
+    if is_reader(row):
+        keep_page(tick, row, output)
+        return True
     packed, problem = json.loads(row.section), None
     last = packed["item"]["iteration"] >= packed["repeat"]["max"]
     done = last and packed["repeat"]["until"] is None

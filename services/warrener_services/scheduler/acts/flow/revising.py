@@ -1,37 +1,46 @@
 """Revisions: a run goes on with another definition, other parameters or another priority.
 
-What has not begun takes its new form. What has begun stays as it is, unless it is to run again.
+What has not begun takes its new form. What has begun keeps its work, unless it is to run again.
 """
 
 from __future__ import annotations
 
 import json
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from datetime import datetime
+from functools import partial
 from operator import itemgetter
 from typing import Any
 
 from warrener.errors import InvalidWorkflow
 from warrener.runs import FINAL
 from warrener.states import Move, SkipReason, State
+from warrener.store.intents import Intervention
 from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
 from warrener.values.json_text import compact
 from warrener.workflows.definition import Definition
-from warrener.workflows.fields.policy import is_said, policy_of
+from warrener.workflows.fields.policy import is_said
+from warrener.workflows.mending.forms import has_other_course, has_other_form, has_other_work
+from warrener.workflows.mending.revision import added_in
 from warrener.workflows.planning import Plan, TaskPlan
 from warrener.workflows.submission import facts_of
 from warrener_services.scheduler.acts.large_runs import LARGE_TASKS, task_row
 from warrener_services.scheduler.acts.placing.paths import longest_paths
+from warrener_services.scheduler.acts.submissions import deadline_above
 from warrener_services.scheduler.tick.tick import Tick
 
-from .maps import keep_items
-from .reopening import Course, Unfit, refuse_busy, reopen
-from .successors import is_joining
+from .maps import close_map, forget_items, keep_items, map_row
+from .outcomes import looks_back, recall_outcome
+from .reforming import fits_its_items, has_list, reform_queued, take_urgency
+from .reopening import Course, Unfit, refuse_busy, reopen, with_another_list
+from .successors import is_asking, is_joining
 
 Edge = tuple[int, int, str | None]
 """The number of a task, that of one that needs it, and the condition of the edge."""
+_TAKEN_OUT = "the new workflow does not have it"
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,27 +52,29 @@ class Revision:
     before: Mapping[str, TaskPlan]
     after: Mapping[str, TaskPlan]
     paths_s: Mapping[str, float]
+    changed: frozenset[str]
+    """The tasks that have another form than before, and the new ones."""
+    reworked: frozenset[str]
+    """Those of them whose results would be other ones."""
+    deadline_at: datetime
+    """That of the task which the run works for."""
+
+    def row_of(self, name: str) -> TaskRow:
+        """Return a task as it would be if it were new."""
+        run = self.run
+        return task_row(run, self.after[name], 0, self.paths_s[name], run.accepted_at, by=self.deadline_at)
+
+    def keeps_items(self, tick: Tick, row: TaskRow) -> bool:
+        """Tell whether a task is a map that can take its new form with the items that it has."""
+        before, after = self.before.get(row.name), self.after[row.name]
+        if is_said(row.policy, "outdated") and not has_list(tick, row, after.items):
+            return False  # an earlier revision has brought another one
+        return before is not None and not has_other_course(before, after) and fits_its_items(row, self.row_of(row.name))
 
     @property
     def edges(self) -> list[Edge]:
         """The edges of the new definition."""
         return [(need, task.n, task.conditions.get(need)) for task in self.after.values() for need in task.needs]
-
-    @property
-    def changed(self) -> set[str]:
-        """The tasks that have another form than before, and the new ones."""
-        return {
-            name for name, task in self.after.items() if name not in self.before or _differ(self.before[name], task)
-        }
-
-
-def _differ(one: TaskPlan, other: TaskPlan) -> bool:
-    ours, theirs = (
-        (task.kind, task.lane, task.text, task.templated, task.priority, task.weight, task.policy_text,
-         {need: task.conditions.get(need) for need in task.needs}, task.items)
-        for task in (one, other)
-    )  # fmt: skip
-    return ours != theirs
 
 
 def refuse_large(run: RunRow) -> None:
@@ -73,49 +84,100 @@ def refuse_large(run: RunRow) -> None:
 
 
 def revise(
-    tick: Tick, run: RunRow, course: Course, detail: Mapping[str, Any], again: Collection[int] | None = None
-) -> None:
+    tick: Tick, run: RunRow, course: Course, detail: Mapping[str, Any], again: Collection[int] | None = None,
+    *, instead: Mapping[int, Callable[[], None]] | None = None,
+) -> None:  # fmt: skip
     """Revise a run as an intent says; raises Unfit, and changes nothing then.
 
     `again`: tasks that run again, together with those that have begun and have another form now; None: no task does.
+    `instead`: what happens to some of them in place of their work; then no others run again for their form.
     """
+    _refuse_overtaken(tick, run, detail)
     revision = _revision(tick, run, course, detail)
     rows = {row.name: row for row in course.rows.values() if row.parent is None}
     begun = {name for name, row in rows.items() if _has_begun(row)}
-    changed = revision.changed | {
-        name for name in begun & revision.after.keys() if is_said(rows[name].policy, "outdated")
-    }
-    if named := begun & changed & {*detail.get("must", ())}:
-        raise Unfit(f"{min(named)} has begun already; rerun it with the new workflow")
-    new = {task.n: task_row(revision.run, task, 0, revision.paths_s[name], run.accepted_at)
-           for name, task in revision.after.items() if name not in rows}  # fmt: skip
+    outdated = {name for name in rows.keys() & revision.after.keys() if is_said(rows[name].policy, "outdated")}
+    reworked = revision.reworked | outdated
+    named = begun & (revision.changed | outdated) & {*detail.get("must", ())}
+    _refuse_begun(tick, revision, [rows[name] for name in sorted(named)])
+    new = {task.n: revision.row_of(name) for name, task in revision.after.items() if name not in rows}
     whole = Course({**course.rows, **new}, sorted([*revision.edges, *_among_items(course)], key=itemgetter(0, 1)))
-    opened = {revision.after[name].n for name in changed - begun}
+    opened = {revision.after[name].n for name in revision.changed - begun}
     if again is not None:
-        opened |= whole.from_there({*again, *(rows[name].n for name in changed & begun)})
+        opened |= whole.from_there({*again, *(rows[name].n for name in reworked & begun if not instead)})
     if run.closing is None and opened - whole.closing:
         opened |= whole.closing  # the run goes on, and ends anew
     if run.state in FINAL and not opened:
         raise Unfit("no task of it failed, or has another form")
     refuse_busy(whole.at_work(opened))
     _take_over(tick, run, revision)
-    reshaped = {revision.after[name].n for name in changed} & opened
+    reshaped = {revision.after[name].n for name in reworked} & opened
     for task in revision.after.values():
         if task.n in reshaped and task.items:
             keep_items(tick, run.id, task.n, task.items)
     _add(tick, run, new.values())
     for n in opened - new.keys():
-        _reshape(tick, run, whole.rows[n], revision)
+        _reshape(tick, whole.rows[n], revision)
+    staying = [row for name, row in rows.items() if name in revision.after and row.n not in opened]
+    maps = _go_on_with(tick, revision, staying, reworked)
     _connect(tick, run, course, whole)
-    for row in [rows[name] for name in begun & changed if rows[name].n not in opened]:
-        _mark(tick, row, "outdated")
-    reopen(tick, run, whole, opened, reshaped=reshaped)
-    for name in rows.keys() & (revision.before.keys() - revision.after.keys()):
-        _take_out(tick, run, rows[name])
+    gone = [rows[name] for name in revision.before if name in rows and name not in revision.after]
+    taken_out = {row.n: partial(_take_out, tick, run, row) for row in gone if row.n in opened}
+    reopen(tick, run, whole, opened, instead={**taken_out, **(instead or {})}, reshaped=reshaped)
+    recall_outcome(tick, run, whole.rows.values(), [course.rows[n] for n in maps if looks_back(course.rows[n])])
+    for n, items in course.items_among(course.rows).items():
+        if n in maps:
+            reform_queued(tick, course.rows[n], items)
+    for row in gone:
+        _take_out(tick, run, row)
+
+
+def _refuse_begun(tick: Tick, revision: Revision, rows: Iterable[TaskRow]) -> None:
+    """Raise Unfit if tasks that have begun were named for a change; only a map that goes on can still take one."""
+    for row in rows:
+        if row.state is not State.DEFERRED or not revision.keeps_items(tick, row):
+            raise Unfit(f"{row.name} has begun already; after its end, use `warrener rerun --with FILE`")
+
+
+def _refuse_overtaken(tick: Tick, run: RunRow, detail: Mapping[str, Any]) -> None:
+    """Raise Unfit if the gateway has built a revision on another state of the run.
+
+    It would take added tasks away, or bring in a revision that was refused.
+    """
+    built_on, params = detail.get("was", {}), json.loads(run.params)
+    was = built_on.get("digest", run.digest)
+    if was == run.digest and built_on.get("params", params) == params:
+        return
+    then, now = (added_in(json.loads(text)) if text else {} for text in map(tick.runs.definition, (was, run.digest)))
+    if adding := [name for name in then | now if then.get(name) != now.get(name)]:
+        raise Unfit(f"{adding[0]} has added tasks at the same moment; ask again")
+    raise Unfit("this change builds on an earlier one, which was refused; ask again")
+
+
+def _go_on_with(tick: Tick, revision: Revision, rows: Iterable[TaskRow], reworked: Collection[str]) -> set[int]:
+    """Give tasks that do not begin anew as much of their new form as they can take; return the open maps among them."""
+    maps = set()
+    for row in rows:
+        is_moved = revision.run.parent is not None and row.deadline_at != revision.row_of(row.name).deadline_at
+        if row.name not in revision.changed and not is_moved:  # by the deadline of the task above
+            continue
+        if row.name in revision.changed and revision.keeps_items(tick, row):
+            _reshape(tick, row, revision)
+        else:
+            take_urgency(tick, row, revision.row_of(row.name))
+        if row.name in reworked:
+            tick.say(row, "outdated")
+        if tick.book.maps.get(row.ref) is not None:
+            maps.add(row.n)
+    return maps
 
 
 def _has_begun(row: TaskRow) -> bool:
     """Tell whether a task has begun; one that a person runs again, and that waits for its needs, has not."""
+    if is_asking(row):
+        return False
+    if row.state is State.SKIPPED and row.message == _TAKEN_OUT:
+        return False  # it may come back
     return row.state not in (State.WAITING, State.READY) or (row.attempt > 0 and not is_joining(row))
 
 
@@ -124,20 +186,35 @@ def _among_items(course: Course) -> Iterator[Edge]:
     return (edge for edge in course.needs if course.rows[edge[1]].parent is not None)
 
 
-def take_new_form(tick: Tick, run: RunRow, course: Course, again: set[int]) -> None:
+def take_new_form(
+    tick: Tick, run: RunRow, course: Course, again: set[int], fresh: Collection[int] = (), *, but: int | None = None
+) -> set[int]:
     """Give tasks that run again the form that people have given their run since they began.
 
-    Maps keep theirs, with their items.
+    Maps have taken theirs at once, if it fitted their items. The others take it when they find their items anew, as
+    the `fresh` ones do; return both. `but`: a task that is passed over.
     """
     done = [*tick.tx.intents.interventions(run.id), *tick.changes.interventions]
-    is_changed = any(one.run == run.id and one.what == "change" and one.problem is None for one in done)
+    is_changed = any(one.run == run.id and one.problem is None and _has_revised(one) for one in done)
     if not is_changed or len(course.rows) > LARGE_TASKS:
-        return
+        return {*fresh}
     revision = _revision(tick, run, course, {})
     maps = {ref.n for ref in tick.tx.maps.load([course.rows[n].ref for n in again])}
     maps |= {task.n for task in revision.after.values() if task.templated and "for_each" in task.section}
-    for n in again - maps:
-        _reshape(tick, run, course.rows[n], revision)
+    anew, reshaped = with_another_list(course, again, fresh), {*fresh}
+    for row in (course.rows[n] for n in again if n != but and course.rows[n].name in revision.after):
+        if row.n not in maps:
+            _reshape(tick, row, revision)
+        elif is_said(row.policy, "outdated") and (row.n in anew or map_row(tick, row.ref) is None):
+            if items := revision.after[row.name].items:
+                keep_items(tick, run.id, row.n, items)
+            _reshape(tick, row, revision)
+            reshaped.add(row.n)
+    return reshaped
+
+
+def _has_revised(done: Intervention) -> bool:
+    return done.what == "change" or (done.what == "rerun" and '"digest"' in (done.detail or ""))
 
 
 def _revision(tick: Tick, run: RunRow, course: Course, detail: Mapping[str, Any]) -> Revision:
@@ -154,8 +231,17 @@ def _revision(tick: Tick, run: RunRow, course: Course, detail: Mapping[str, Any]
         if task.name not in numbers:
             numbers[task.name], free = free, free + 1
     paths_s = dict(zip((task.name for task in new.tasks), longest_paths(tick, new), strict=True))
-    before = {task.name: task for task in old.renumbered(numbers).tasks}
-    return Revision(revised, definition, before, {task.name: task for task in new.renumbered(numbers).tasks}, paths_s)
+    before, after = ({task.name: task for task in plan.renumbered(numbers).tasks} for plan in (old, new))
+    changed = frozenset(
+        name for name, task in after.items() if name not in before or has_other_form(before[name], task)
+    )
+    reworked = frozenset(name for name in changed if name not in before or has_other_work(before[name], after[name]))
+    try:  # afterwards, or another targets file would change every job
+        new = tick.fitted(new)
+    except InvalidWorkflow as error:
+        raise Unfit(str(error)) from error
+    after = {task.name: task for task in new.renumbered(numbers).tasks}
+    return Revision(revised, definition, before, after, paths_s, changed, reworked, deadline_above(tick, run))
 
 
 def _plan(tick: Tick, run: RunRow) -> tuple[Definition, Plan]:
@@ -186,16 +272,19 @@ def _add(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None:
         run.unfinished += 1
 
 
-def _reshape(tick: Tick, run: RunRow, row: TaskRow, revision: Revision) -> None:
+def _reshape(tick: Tick, row: TaskRow, revision: Revision) -> None:
     """Give a task its new form."""
     task = revision.after.get(row.name) if row.parent is None else None
     if task is None:
         return
-    like = task_row(revision.run, task, row.fanout, revision.paths_s[row.name], run.accepted_at)
+    if not (task.templated and "for_each" in task.section):  # it may have been a map
+        close_map(tick, row.ref)
+        forget_items(tick, row)
+    like = revision.row_of(row.name)
     if row.state is State.READY:
         tick.move(row, Move.HOLD, due_at=None)  # its place in the line depends on what changes
-    row.kind, row.lane, row.policy, row.priority, row.weight = (
-        like.kind, like.lane, like.policy, like.priority, like.weight,
+    row.kind, row.lane, row.limits, row.policy, row.priority, row.weight = (
+        like.kind, like.lane, like.limits, like.policy, like.priority, like.weight,
     )  # fmt: skip
     row.minus_path_s, row.level, row.deadline_at = like.minus_path_s, like.level, like.deadline_at
     tick.rewrite(row, task.text, templated=task.templated)
@@ -204,6 +293,9 @@ def _reshape(tick: Tick, run: RunRow, row: TaskRow, revision: Revision) -> None:
 def _connect(tick: Tick, run: RunRow, before: Course, after: Course) -> None:
     """Write the edges that are new, and take those away that are gone."""
     old, new = {edge[:2]: edge[2] for edge in before.needs}, {edge[:2]: edge[2] for edge in after.needs}
+    if run.id in tick.edges:  # a second revision of one tick: `before` has the edges of the store
+        tick.changes.cut[:] = [edge for edge in tick.changes.cut if edge[0] != run.id]
+        tick.changes.edges[:] = [edge for edge in tick.changes.edges if edge[0] != run.id]
     tick.changes.cut.extend((run.id, *edge) for edge in old.keys() - new.keys())
     tick.changes.edges.extend((run.id, *edge, on) for edge, on in new.items() if edge not in old or old[edge] != on)
     followers: dict[int, list[tuple[str | None, TaskRow]]] = defaultdict(list)
@@ -214,23 +306,19 @@ def _connect(tick: Tick, run: RunRow, before: Course, after: Course) -> None:
         # Whatever has begun stays as it is, but what cleans up behind it has to hear of its end.
         cleaned = not is_said(row.policy, "cleaned") and any(is_said(one.policy, "cleans") for _, one in followers[n])
         if cleaned:
-            _mark(tick, row, "cleaned")
+            tick.say(row, "cleaned")
         if row.parent is None and row.fanout != len(followers[n]):
             row.fanout = len(followers[n])
             tick.rewrite(row, row.section, templated=row.templated)
-
-
-def _mark(tick: Tick, row: TaskRow, word: str) -> None:
-    """Let the policy of a task say one thing more."""
-    row.policy = policy_of(row.policy).model_copy(update={word: True}).model_dump_json(exclude_defaults=True)
-    tick.rewrite(row, row.section, templated=row.templated)
 
 
 def _take_out(tick: Tick, run: RunRow, row: TaskRow) -> None:
     """Skip a task that the new definition does not have; one that has begun ends as it will."""
     if row.state is State.READY:
         tick.move(row, Move.HOLD, due_at=None)
+    elif is_asking(row):
+        tick.move(row, Move.UNDEFER)
     if row.state is State.WAITING:
         if run.closing is not None and is_said(row.policy, "closes"):
             run.closing = run.closing - 1 or None
-        tick.move(row, Move.SKIP, cause=SkipReason.ASKED, message="the new workflow does not have it")
+        tick.move(row, Move.SKIP, cause=SkipReason.ASKED, message=_TAKEN_OUT)

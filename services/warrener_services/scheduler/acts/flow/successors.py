@@ -65,7 +65,7 @@ def _begin_chains(tick: Tick) -> None:
     opened, tick.opened = {row.ref: row for row in tick.opened}, []
     for upstream, condition, loaded in _successors(tick, opened) if opened else ():
         row = tick.row(loaded)
-        if condition == EACH and is_joining(row):
+        if condition == EACH and is_joining(row) and not fail_damaged(tick, row):
             take_in(tick, opened[TaskRef(row.run, upstream)], condition, row)
     behind, tick.behind = tick.behind, []
     for need, row in behind:
@@ -127,6 +127,11 @@ def may_excuse(row: TaskRow, condition: str | None) -> bool:
 def is_joining(row: TaskRow) -> bool:
     """Tell whether the ends of its needs still decide about a task; one that waits for a retry has begun."""
     return row.state is State.WAITING and row.unmet > 0
+
+
+def is_asking(row: TaskRow) -> bool:
+    """Tell whether a task waits to be approved."""
+    return row.state is State.DEFERRED and row.message == ASKS
 
 
 def take_in(tick: Tick, need: TaskRow, condition: str | None, row: TaskRow) -> None:
@@ -230,7 +235,7 @@ def stand_in_line(tick: Tick, row: TaskRow) -> None:
 def _decide(tick: Tick, row: TaskRow, packed: dict[str, Any], ends: Ends) -> None:
     """Begin a task that no worker does itself. Raises TaskFailed(TEMPLATE)."""
     if row.kind == Kind.SWITCH:
-        tick.move(row, Move.DECIDE, output=json.dumps(chosen_case(packed, ends, work=tick.effort())))
+        tick.move(row, Move.DECIDE, cause=None, output=json.dumps(chosen_case(packed, ends, work=tick.effort())))
     else:
         open_map(tick, row, packed, ends)
 
@@ -242,6 +247,7 @@ def _begin(tick: Tick, row: TaskRow) -> None:
     if row.run in tick.book.paused or tick.room_for(row) < 1:
         tick.note(row)
         row.due_at = None
+        tick.held[row.run].append(row)
         return
     try:
         begin_child(tick, row)

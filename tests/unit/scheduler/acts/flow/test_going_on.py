@@ -18,6 +18,8 @@ from warrener.runs import FINAL, RunState
 from warrener.states import State
 from warrener.store import Changes
 from warrener.store.intents import What, Wish
+from warrener_services.scheduler.acts.flow import going_on, intents
+from warrener_services.scheduler.book.growths import ReopenedPart
 from warrener_services.scheduler.book.soundness import set_aside
 
 TASKS = {
@@ -114,8 +116,20 @@ def test_a_run_goes_on_in_parts_as_it_would_at_once(seed: int, monkeypatch: pyte
         rig.wait(seconds=2)
         rig.check()
         found[-1]["end"] = picture(rig, run)
-        rig.close()
     assert found[1] == found[0], (what, detail)
+
+
+def test_no_part_has_much_more_than_its_bytes(rig: Rig, caller: Hand, monkeypatch: pytest.MonkeyPatch) -> None:
+    long = call(needs=["a"], args={"x": "x" * 400})
+    run = begin(rig, {"a": call(), **{f"b{n}": long for n in range(9)}})
+    finish(rig, caller, "a", code=1)
+    wish(rig, run, "retry", {})
+    monkeypatch.setattr(intents, "LARGE_TASKS", 0)
+    monkeypatch.setattr(going_on, "PART_BYTES", 1_000)
+    rig.wait(seconds=1)
+    parts = [part.changes.tasks for part in rig.engine.book.growths[run].parts if isinstance(part, ReopenedPart)]
+    assert sum(map(len, parts)) == 10
+    assert max(sum(len(change.row.section) for change in part) for part in parts) < 1_500
 
 
 INNER = {"w": call(), "v": call(needs=["w"]), "x": call()}
@@ -220,18 +234,20 @@ def test_a_run_that_goes_on_in_parts_does_not_leave_the_store(
     rig.check()
 
 
+def end_early(rig: Rig, run: RunId) -> None:
+    """Let the process die that thinks a run through."""
+    intent = rig.engine.book.growths.pop(run).intent
+    assert intent is not None
+    set_aside(rig.engine.book, (run, intent.id), "no memory", rig.now)
+
+
 def test_a_cancel_withdraws_what_cannot_be_thought_through(
     rig: Rig, caller: Hand, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     run = ended(rig, caller, 1)
     before = picture(rig, run)
 
-    def end_early(run: RunId) -> None:
-        intent = rig.engine.book.growths.pop(run).intent
-        assert intent is not None
-        set_aside(rig.engine.book, (run, intent.id), "no memory", rig.now)
-
-    monkeypatch.setattr(rig, "grow", end_early)
+    monkeypatch.setattr(rig, "grow", lambda run: end_early(rig, run))
     with in_parts(monkeypatch):
         wish(rig, run, "rerun", {"tasks": ["a"]})
         rig.wait(seconds=1)
@@ -242,3 +258,26 @@ def test_a_cancel_withdraws_what_cannot_be_thought_through(
     assert picture(rig, run) == before
     told = [(one.what, one.problem) for one in rig.do(lambda tx: tx.intents.interventions(run))]
     assert told == [("rerun", "the run was cancelled before it could go on"), ("cancel", None)]
+
+
+def test_a_cancel_ends_the_tasks_that_the_first_parts_have_opened(
+    rig: Rig, caller: Hand, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run = ended(rig, caller, 1)
+    before = rig.states(run)
+    monkeypatch.setattr(intents, "AT_ONCE", 2)
+    with in_parts(monkeypatch):
+        wish(rig, run, "rerun", {"tasks": ["a"]})
+        for _ in range(4):
+            rig.wait(seconds=1)
+        opened = {name for name, state in rig.states(run).items() if state is State.WAITING}
+        assert len(opened) == 3
+        end_early(rig, run)
+        wish(rig, run, "cancel", {})
+        go_on(rig, run)
+        assert rig.states(run) == {**before, **dict.fromkeys(opened, State.CANCELLED)}
+        assert (rig.run(run).state in FINAL, rig.run(run).reopens) == (True, False)
+        wish(rig, run, "retry", {})
+        go_on(rig, run)
+    work(rig, caller, run, 2)
+    rig.check()

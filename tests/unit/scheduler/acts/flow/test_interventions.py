@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from rig import Hand, Rig, accept, call
+from rig import Hand, Rig, accept, begin, call, in_parts
 from warrener.errors import Cause
 from warrener.ids import RunId
 from warrener.messages.reports import Outcome
@@ -19,6 +19,7 @@ from warrener.store import Changes
 from warrener.store.intents import What, Wish
 from warrener.workflows.definition import Definition
 from warrener.workflows.submission import definition_row, make_run
+from warrener_services.scheduler.acts.store_news import LOOK_EVERY
 
 CHAIN = {"a": call(), "b": call(needs=["a"], args={"x": "{{ tasks.a.output }}"}), "c": call(needs=["b"]), "d": call()}
 
@@ -57,6 +58,26 @@ def test_a_task_and_all_that_follows_runs_again(rig: Rig, caller: Hand) -> None:
     rig.check()
 
 
+def test_nothing_runs_again_in_a_large_run_before_its_end(
+    rig: Rig, caller: Hand, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run = rig.submit(CHAIN)
+    end(rig, caller, "a", output=1)
+    with in_parts(monkeypatch, most=3):
+        problems = [ask(rig, run, "rerun", tasks=["a"], cancel=True), ask(rig, run, "skip", tasks=["a"])]
+        assert problems[0] == "the run has 4 tasks; those of more than 3 can run again once the run has ended"
+        assert problems[1] == "only a task that waits or has failed can be skipped; the state of a is succeeded"
+        assert ask(rig, run, "skip", tasks=["c"]) is None, "what has not begun can be passed over"
+        fail(rig, caller, "b")
+        assert ask(rig, run, "skip", tasks=["b"]) == problems[0]
+        end(rig, caller, "d")
+        wish = Wish(run, "rerun", rig.now, None, '{"tasks":["a"]}')
+        rig.do(lambda tx: tx.write(Changes(wanted=[wish])))
+        for _ in range(9):
+            rig.wait(seconds=1)
+    assert rig.states(run)["a"] is State.ORDERED, "the run has ended"
+
+
 def test_a_task_alone_runs_again(rig: Rig, caller: Hand) -> None:
     run = rig.submit(CHAIN)
     end(rig, caller, "a", "b", "c", "d", output=1)
@@ -66,13 +87,54 @@ def test_a_task_alone_runs_again(rig: Rig, caller: Hand) -> None:
     assert rig.run(run).state == RunState.SUCCEEDED
 
 
+def test_a_task_that_runs_again_alone_is_cleaned_up_and_its_run_is_closed_anew(rig: Rig, caller: Hand) -> None:
+    tasks = {"a": call(), "b": call(needs=["a"]), "drop": call(cleanup={"of": "a"}), "last": call()}
+    run = begin(rig, tasks, **{"finally": ["last"]})
+    end(rig, caller, "a", "b", "drop", "last")
+    assert ask(rig, run, "rerun", tasks=["a"], alone=True) is None
+    end(rig, caller, "a", "drop", "last")
+    assert [order.task_name for order in rig.orders[4:]] == ["a", "drop", "last"]
+    assert rig.run(run).state == RunState.SUCCEEDED
+
+
+def test_a_task_that_waits_for_a_person_can_be_skipped(rig: Rig) -> None:
+    run = rig.submit({"a": call(approve=True)})
+    rig.wait(seconds=1)
+    assert ask(rig, run, "skip", tasks=["a"]) is None
+    assert rig.states(run) == {"a": State.SKIPPED}
+
+
+@pytest.mark.parametrize("wrong", ["typo", None, ["yes"]])
+def test_a_switch_is_passed_over_with_one_of_its_cases_only(rig: Rig, wrong: Any) -> None:
+    switch = {"needs": ["a"], "switch": {"cases": {"false": "yes"}, "default": "no"}}
+    run = rig.submit({"a": call(), "s": switch, "b": call(needs=[{"task": "s", "case": "yes"}])})
+    assert 'give one of ["no","yes"]' in ask(rig, run, "skip", tasks=["s"], succeeded=True, output=wrong)
+    assert ask(rig, run, "skip", tasks=["s"], succeeded=True, output="yes") is None
+    assert rig.states(run)["b"] is State.READY
+
+
+def test_inner_runs_and_maps_that_are_at_work_go_on_when_their_run_stops(rig: Rig, caller: Hand) -> None:
+    tasks = {"a": call(), "in": {"workflow": "inner"}, "m": call(for_each=[1, 2]), "z": call(needs=["in"])}
+    run = begin(rig, tasks, on_failure="stop", workflows={"inner": {"tasks": {"work": call()}}})
+    rig.wait(seconds=1)
+    fail(rig, caller, "a")
+    rig.wait(seconds=1)
+    rig.wait(seconds=1)
+    end(rig, caller, "work", "m[0]", "m[1]")
+    assert [rig.states(run)[name] for name in ("in", "m", "z")] == [State.SUCCEEDED, State.SUCCEEDED, State.CANCELLED]
+    assert rig.run(run).state == RunState.FAILED
+
+
 def test_nothing_runs_twice_at_once_unless_it_is_cancelled_first(rig: Rig, caller: Hand) -> None:
     run = rig.submit(CHAIN)
     end(rig, caller, "a", output=1)
-    assert ask(rig, run, "rerun", tasks=["a"]) == "b is ordered, and would run twice"
+    assert ask(rig, run, "rerun", tasks=["a"]) == (
+        "b is ordered, and would run twice; wait for its end, or stop it first with `--cancel`"
+    )
     rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "rerun", rig.now, None, '{"tasks":["a"],"cancel":true}')])))
     rig.wait(seconds=2)
     assert rig.states(run)["b"] is State.CANCELLING
+    assert rig.engine.book.look_at == rig.now + LOOK_EVERY, "it waits without a pause"
     rig.wait(seconds=10)
     rig.wait(seconds=2)
     assert rig.states(run) == {"a": State.ORDERED, "b": State.WAITING, "c": State.WAITING, "d": State.ORDERED}
@@ -102,14 +164,16 @@ def test_a_task_that_waits_for_a_person_asks_again(rig: Rig) -> None:
 def test_a_failure_is_not_skipped_while_its_handler_is_at_work(rig: Rig, caller: Hand) -> None:
     run = rig.submit({"a": call(), "mend": call(needs=[{"task": "a", "on": "failed"}])})
     fail(rig, caller, "a")
-    assert ask(rig, run, "skip", tasks=["a"]) == "mend is ordered, and would run twice"
+    assert ask(rig, run, "skip", tasks=["a"]) == "mend is ordered, and would run twice; wait for its end"
 
 
 def test_a_map_that_runs_again_begins_no_more_items_first(rig: Rig, caller: Hand) -> None:
     run = rig.submit({"each": call(for_each={"over": [*range(9)], "max_parallel": 1}, args={"x": "{{ item }}"})})
     rig.wait(seconds=1)
     end(rig, caller, "each[0]")
-    assert ask(rig, run, "rerun", tasks=["each"]) == "each is deferred, and would run twice"
+    assert ask(rig, run, "rerun", tasks=["each"]) == (
+        "each is deferred, and would run twice; wait for its end, or stop it first with `--cancel`"
+    )
     rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "rerun", rig.now, None, '{"tasks":["each"],"cancel":true}')])))
     for _ in range(3):
         rig.wait(seconds=6)
@@ -230,9 +294,12 @@ def test_a_run_of_an_earlier_release_runs_again(rig: Rig, caller: Hand) -> None:
 def test_a_wish_that_fits_no_more_is_kept_with_its_reason(rig: Rig, caller: Hand) -> None:
     run = rig.submit({"a": call()})
     end(rig, caller, "a")
-    assert ask(rig, run, "rerun") == "no task of it failed"
+    assert ask(rig, run, "rerun") == "no task of it failed; name the tasks to run again, as with `--from TASK`"
     assert ask(rig, run, "rerun", tasks=["x"]) == "it has no task x"
-    assert ask(rig, run, "skip", tasks=["a"]) == "a is succeeded"
+    assert (
+        ask(rig, run, "skip", tasks=["a"])
+        == "only a task that waits or has failed can be skipped; the state of a is succeeded"
+    )
 
 
 def test_a_failed_task_is_skipped_as_if_it_had_succeeded(rig: Rig, caller: Hand) -> None:
@@ -307,7 +374,7 @@ def test_what_waits_for_a_person_still_does_so_when_it_is_to_run_again(rig: Rig,
 def test_a_task_is_not_skipped_while_something_behind_it_is_at_work(rig: Rig, caller: Hand) -> None:
     run = rig.submit({"a": call(), "b": call(needs=[{"task": "a", "on": "failed"}])})
     fail(rig, caller, "a")
-    assert ask(rig, run, "skip", tasks=["a"]) == "b is ordered, and would run twice"
+    assert ask(rig, run, "skip", tasks=["a"]) == "b is ordered, and would run twice; wait for its end"
     end(rig, caller, "b")
 
 

@@ -13,9 +13,11 @@ from warrener.runs import RunState
 from warrener.states import State
 from warrener.store import Changes
 from warrener.store.intents import What, Wish
+from warrener.store.runs import RunFilter
 from warrener.workflows import items
 from warrener.workflows.definition import Definition
 from warrener.workflows.submission import definition_row
+from warrener_services.gateway.shown.found import find_run, run_detail
 
 TASKS: dict[str, Any] = {
     "first": call(args={"x": "{{ params.x }}"}),
@@ -312,6 +314,32 @@ def test_a_map_gets_other_items_before_it_begins(rig: Rig, caller: Hand) -> None
     assert [order.body["args"] for order in rig.orders[-2:]] == [{"x": 7}, {"x": 8}]
 
 
+@pytest.mark.parametrize(
+    ("mended", "codes", "names", "counts"),
+    [
+        ({"for_each": [4, 5]}, {"m[0]": 0, "m[1]": 0}, ["m"], {"succeeded": 3}),
+        ({"for_each": [4, 5]}, {"m[0]": 0, "m[1]": 1}, ["m", "m[1]"], {"succeeded": 1, "failed": 2}),
+        ({}, {"m": 0}, ["m"], {"succeeded": 1}),
+    ],
+)
+def test_replaced_items_are_neither_shown_nor_counted_nor_found(
+    rig: Rig, caller: Hand, *, mended: dict[str, Any], codes: dict[str, int], names: list[str], counts: dict[str, int]
+) -> None:
+    run = begin(rig, {"m": call(for_each=[1, 2, 3])}, params=PARAMS)
+    rig.wait(seconds=1)
+    for n in range(3):
+        finish(rig, caller, f"m[{n}]", code=n % 2, output={"old": 1})
+    assert not revise(rig, run, "rerun", {"m": call(**mended)})
+    rig.wait(seconds=1)
+    for name, code in codes.items():
+        finish(rig, caller, name, code=code)
+    for shown in rig.do(lambda tx: [run_detail(tx, find_run(tx, run), most) for most in (None, 3)]):
+        assert ([task.name for task in shown.tasks], shown.counts, shown.left_out) == (names, counts, 0)
+    assert rig.do(lambda tx: tx.tasks.numbers_by_name(run, ["m[1]", "m[2]"])) == ({"m[1]": 5} if mended else {})
+    assert not rig.do(lambda tx: tx.runs.search(RunFilter(outputs=(("old", "1"),))))[0]
+    rig.check()
+
+
 def test_what_was_a_map_can_be_a_task_and_the_other_way_round(rig: Rig, caller: Hand) -> None:
     plain, many = {"a": call(args={"x": 1})}, {"a": call(for_each=[1, 2])}
     run = begin(rig, many, params=PARAMS)
@@ -404,3 +432,34 @@ def test_what_is_done_is_not_begun_while_its_run_waits_to_be_rescued(rig: Rig, c
     finish(rig, caller, "last")
     assert rig.run(run).state == RunState.SUCCEEDED
     rig.check()
+
+
+def test_a_task_stays_done_though_its_need_runs_again_for_its_files(rig: Rig, caller: Hand) -> None:
+    run = accept(rig, {"make": call(), "done": call(needs=["make"]), "rest": call(needs=["make", "done"])}, paused=True)
+    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "rescue", rig.now, None, '{"done": {"done": 1}}')])))
+    for _ in range(3):
+        rig.wait(seconds=1)
+    assert [order.task_name for order in rig.orders] == ["make"]
+    end(rig, caller, "make", "rest")
+    assert rig.run(run).state == RunState.SUCCEEDED
+    rig.check()
+
+
+def test_a_run_succeeds_without_the_failed_tasks_that_were_taken_out(rig: Rig, caller: Hand) -> None:
+    run = begin(rig, {**TASKS, "each": call(for_each=[1]), "other": call()}, params=PARAMS)
+    rig.wait(seconds=1)
+    finish(rig, caller, "first")
+    for name in ("second", "each[0]", "other"):
+        finish(rig, caller, name, code=1)
+    assert not revise(rig, run, "rerun", {"first": TASKS["first"], "other": call()})
+    finish(rig, caller, "other")
+    assert rig.run(run).state == RunState.SUCCEEDED, rig.states(run)
+    rig.check()
+
+
+def test_a_task_that_only_gets_a_group_keeps_its_result(rig: Rig, caller: Hand) -> None:
+    run = begin(rig, {"a": call(), "b": call(needs=["a"])}, params=PARAMS)
+    finish(rig, caller, "a")
+    finish(rig, caller, "b", code=1)
+    assert not revise(rig, run, "rerun", {"a": call(group="early"), "b": call(needs=["a"])})
+    assert rig.states(run)["a"] is State.SUCCEEDED

@@ -122,3 +122,11 @@ def test_an_unknown_group_is_refused() -> None:
         InvalidWorkflow, match=r"tasks\.a\.group: there is no group 'fwe' in groups:; did you mean 'few'"
     ):
         Definition.parse({"workflow": "w", "tasks": tasks, "groups": {"few": {"max": 2}}})
+
+
+def test_of_very_many_unknown_groups_only_some_are_taken_for_misspelt(monkeypatch: pytest.MonkeyPatch) -> None:
+    compared: list[str] = []
+    monkeypatch.setattr("warrener.workflows.fields.tasks.meant", lambda name, _: compared.append(name) or "")
+    tasks = {f"a{n}": call(group=f"other-{n}") for n in range(100)}
+    Definition.parse({"workflow": "w", "tasks": tasks, "groups": {"few": {"max": 2}}})
+    assert compared == [f"other-{n}" for n in range(10)]
