@@ -24,7 +24,7 @@ from warrener.client.views.runs import MANY_RUNS, RunAsked, RunResult, Submitted
 from warrener.errors import Cause, GatewayUnavailable, NotFound, TaskFailed, Unavailable
 from warrener.runs import RunState
 from warrener.values.json_text import Json
-from warrener.workflows.builder import Workflow
+from warrener.workflows.python.builder import Workflow
 
 Arguments = Mapping[str, Json]
 """The arguments of a call, by name."""

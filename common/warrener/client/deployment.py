@@ -3,12 +3,21 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from warrener.client import answers, requests
 from warrener.client.requests import Ask
 from warrener.client.views.alerts import AlertDetail, AlertView, ParkedDetail, ParkedView
-from warrener.client.views.fleet import ConfiguredView, DrainView, MemberView, PoolView, WorkerView
+from warrener.client.views.fleet import (
+    ConfiguredView,
+    DrainView,
+    LimitDetail,
+    LimitView,
+    MemberView,
+    PoolView,
+    TargetsView,
+    WorkerView,
+)
 from warrener.values.json_text import Json
 
 
@@ -26,6 +35,22 @@ class Deployment(ABC):
         """Configure a setting for all programs; with None each program's own setting holds again."""
         return answers.read(ConfiguredView, self._ask(requests.configure(name, value)))
 
+    def targets(self) -> TargetsView:
+        """Return the targets file that holds now."""
+        return answers.read(TargetsView, self._ask(Ask("GET", "/targets")))
+
+    def apply_targets(self, file: Mapping[str, Json], *, after: int) -> TargetsView:
+        """Let another targets file hold, in place of this version; raises InvalidWorkflow, and Conflict."""
+        return answers.read(TargetsView, self._ask(requests.apply_targets(file, after)))
+
+    def pause_target(self, name: str, *, reason: str = "", by: str | None = None) -> DrainView:
+        """Let no more jobs go to a target; raises NotFound, with the nearest name."""
+        return answers.read(DrainView, self._ask(requests.pause_target(name, reason=reason, by=by)))
+
+    def resume_target(self, name: str) -> DrainView:
+        """Let jobs go to a paused target again; raises NotFound."""
+        return answers.read(DrainView, self._ask(requests.resume_target(name)))
+
     def members(self) -> list[MemberView]:
         """List the members of the gossip pool, as far as the gateway has heard."""
         return [answers.read(MemberView, one) for one in self._ask(Ask("GET", "/members"))]
@@ -41,6 +66,22 @@ class Deployment(ABC):
     def undrain(self, name: str, *, host: bool = False) -> DrainView:
         """Let a drained worker or host work again; raises NotFound."""
         return answers.read(DrainView, self._ask(requests.undrain(name, host=host)))
+
+    def limits(self) -> list[LimitView]:
+        """List the limits: how much work may go on at a time under one name."""
+        return [answers.read(LimitView, one) for one in self._ask(Ask("GET", "/limits"))]
+
+    def limit(self, name: str) -> LimitDetail:
+        """Return a limit with the tasks that have it, and the next ones; raises NotFound."""
+        return answers.read(LimitDetail, self._ask(Ask("GET", requests.path_of("limits", name))))
+
+    def set_limit(self, name: str, most: int, *, reason: str = "", by: str | None = None) -> LimitView:
+        """Let at most so much go on at a time under a name, or under each name that fits `writer:*`."""
+        return answers.read(LimitView, self._ask(requests.set_limit(name, most, reason=reason, by=by)))
+
+    def remove_limit(self, name: str) -> LimitView:
+        """Remove a limit; raises NotFound. Tasks that name it wait until there is one again."""
+        return answers.read(LimitView, self._ask(Ask("DELETE", requests.path_of("limits", name), safe=False)))
 
     def pools(self) -> list[PoolView]:
         """List the pools of workers that elastic programs keep."""
@@ -110,6 +151,22 @@ class AsyncDeployment(ABC):
         """Configure a setting for all programs; with None each program's own setting holds again."""
         return answers.read(ConfiguredView, await self._ask(requests.configure(name, value)))
 
+    async def targets(self) -> TargetsView:
+        """Return the targets file that holds now."""
+        return answers.read(TargetsView, await self._ask(Ask("GET", "/targets")))
+
+    async def apply_targets(self, file: Mapping[str, Json], *, after: int) -> TargetsView:
+        """Let another targets file hold, in place of this version; raises InvalidWorkflow, and Conflict."""
+        return answers.read(TargetsView, await self._ask(requests.apply_targets(file, after)))
+
+    async def pause_target(self, name: str, *, reason: str = "", by: str | None = None) -> DrainView:
+        """Let no more jobs go to a target; raises NotFound, with the nearest name."""
+        return answers.read(DrainView, await self._ask(requests.pause_target(name, reason=reason, by=by)))
+
+    async def resume_target(self, name: str) -> DrainView:
+        """Let jobs go to a paused target again; raises NotFound."""
+        return answers.read(DrainView, await self._ask(requests.resume_target(name)))
+
     async def members(self) -> list[MemberView]:
         """List the members of the gossip pool, as far as the gateway has heard."""
         return [answers.read(MemberView, one) for one in await self._ask(Ask("GET", "/members"))]
@@ -125,6 +182,22 @@ class AsyncDeployment(ABC):
     async def undrain(self, name: str, *, host: bool = False) -> DrainView:
         """Let a drained worker or host work again; raises NotFound."""
         return answers.read(DrainView, await self._ask(requests.undrain(name, host=host)))
+
+    async def limits(self) -> list[LimitView]:
+        """List the limits: how much work may go on at a time under one name."""
+        return [answers.read(LimitView, one) for one in await self._ask(Ask("GET", "/limits"))]
+
+    async def limit(self, name: str) -> LimitDetail:
+        """Return a limit with the tasks that have it, and the next ones; raises NotFound."""
+        return answers.read(LimitDetail, await self._ask(Ask("GET", requests.path_of("limits", name))))
+
+    async def set_limit(self, name: str, most: int, *, reason: str = "", by: str | None = None) -> LimitView:
+        """Let at most so much go on at a time under a name, or under each name that fits `writer:*`."""
+        return answers.read(LimitView, await self._ask(requests.set_limit(name, most, reason=reason, by=by)))
+
+    async def remove_limit(self, name: str) -> LimitView:
+        """Remove a limit; raises NotFound. Tasks that name it wait until there is one again."""
+        return answers.read(LimitView, await self._ask(Ask("DELETE", requests.path_of("limits", name), safe=False)))
 
     async def pools(self) -> list[PoolView]:
         """List the pools of workers that elastic programs keep."""

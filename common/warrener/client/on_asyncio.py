@@ -18,20 +18,30 @@ from typing import TYPE_CHECKING, Any, Literal, Self
 from warrener.client import address, answers, requests
 from warrener.client.calls import AsyncCalling, Calls
 from warrener.client.deployment import AsyncDeployment
+from warrener.client.pages import AsyncPages
 from warrener.client.requests import Ask, Identified
 from warrener.client.together import Together
 from warrener.client.views.fleet import Health
-from warrener.client.views.runs import Intended, RunAsked, RunDetail, RunPage, RunView, Submitted, SubmittedRun
+from warrener.client.views.runs import (
+    Intended,
+    Intervened,
+    RunAsked,
+    RunDetail,
+    RunPage,
+    RunView,
+    Submitted,
+    SubmittedRun,
+)
 from warrener.client.views.tasks import LogPage, NeedsPage, NeedView, TaskDetail, Waiting, WaitingPage, WholeLogPage
 from warrener.errors import GatewayUnavailable, Overloaded, Unavailable
 from warrener.messages.run_ends import RunEnd
 from warrener.values.json_text import Json
 
 if TYPE_CHECKING:
-    from warrener.workflows.builder import Workflow
+    from warrener.workflows.python.builder import Workflow
 
 
-class AsyncClient(AsyncCalling, AsyncDeployment):
+class AsyncClient(AsyncCalling, AsyncDeployment, AsyncPages):
     """A connection to the gateway, for programs on asyncio; the methods are those of `Client`."""
 
     def __init__(
@@ -163,15 +173,13 @@ class AsyncClient(AsyncCalling, AsyncDeployment):
         """Ask for the end of a run, whose tasks show the reason; raises Conflict when it has ended."""
         return answers.read(RunView, await self._ask(requests.cancel(run, reason)))
 
-    async def retry(self, run: str) -> RunView:
+    async def retry(self, run: str) -> Intervened:
         """Try the tasks again that did not succeed; raises Conflict unless the run has failed or was cancelled.
 
-        This waits a moment until the run has begun again, so that a later `wait` sees its new end.
+        Like every intervention, this waits a moment for the scheduler, and raises Conflict if that refuses. `pending`
+        of the answer tells if the intent is only stored so far. A later `wait` sees the new end in either case.
         """
-        seen = (await self.status(run)).seen
-        view = answers.read(RunView, await self._ask(Ask("POST", requests.path_of("runs", run, "retry"))))
-        await self.status(view.id, wait_s=requests.RETRY_SEEN_S, seen=seen)
-        return view
+        return answers.read(Intervened, await self._ask(Ask("POST", requests.path_of("runs", run, "retry"))))
 
     async def cancel_many(self, runs: Sequence[str | Identified], *, reason: str = "") -> list[Intended]:
         """Cancel up to 10,000 runs, by id or as submitted, in one go; each answer has a problem if there is one."""
@@ -198,18 +206,20 @@ class AsyncClient(AsyncCalling, AsyncDeployment):
         *,
         alone: bool = False,
         cancel: bool = False,
+        fresh_items: bool = False,
         workflow: Workflow | Mapping[str, Json] | Path | str | None = None,
         reason: str = "",
-    ) -> RunView:
+    ) -> Intervened:
         """Run tasks of a run again, and all that follows them; without names, those that failed.
 
         `alone`: no tasks that follow. `cancel`: the present attempts of these tasks are cancelled first. `workflow`: a
-        mended definition; tasks that it changes run again, too.
+        mended definition; tasks that it changes run again, too. `fresh_items`: maps find their items anew.
         """
         more: dict[str, Json] = {"tasks": list(tasks), "alone": alone, "cancel": cancel}
+        more |= {"fresh_items": True} if fresh_items else {}  # an older gateway refuses the word
         if workflow is not None:
             more["workflow"] = requests.definition_of(workflow)
-        return answers.read(RunView, await self._ask(requests.intervene("rerun", run, reason, **more)))
+        return answers.read(Intervened, await self._ask(requests.intervene("rerun", run, reason, **more)))
 
     async def change(
         self,
@@ -220,42 +230,44 @@ class AsyncClient(AsyncCalling, AsyncDeployment):
         task: str | None = None,
         fields: Mapping[str, Json] | None = None,
         reason: str = "",
-    ) -> RunView:
+    ) -> Intervened:
         """Change the parameters or the priority of a run, or the fields of a task, for tasks that have not begun.
 
         Raises InvalidWorkflow if they do not fit, and Conflict for a run that is over.
         """
         more = {"params": dict(params or {}), "priority": priority, "task": task, "fields": dict(fields or {})}
-        return answers.read(RunView, await self._ask(requests.intervene("change", run, reason, **more)))
+        return answers.read(Intervened, await self._ask(requests.intervene("change", run, reason, **more)))
 
-    async def add(self, run: str, workflow: Mapping[str, Json], *, reason: str = "") -> RunView:
+    async def add(self, run: str, workflow: Mapping[str, Json], *, reason: str = "") -> Intervened:
         """Add the tasks of a definition to a run; they may need those that it has. Raises InvalidWorkflow, Conflict."""
-        return answers.read(RunView, await self._ask(requests.intervene("add", run, reason, workflow=dict(workflow))))
+        return answers.read(
+            Intervened, await self._ask(requests.intervene("add", run, reason, workflow=dict(workflow)))
+        )
 
     async def skip(
         self, run: str, task: str, *, succeeded: bool = False, output: Json = None, reason: str = ""
-    ) -> RunView:
+    ) -> Intervened:
         """Pass over a task that waits or has failed; `succeeded`: as if it had succeeded with this output."""
         more = {"task": task, "succeeded": succeeded, "output": output}
-        return answers.read(RunView, await self._ask(requests.intervene("skip", run, reason, **more)))
+        return answers.read(Intervened, await self._ask(requests.intervene("skip", run, reason, **more)))
 
     async def approve(
         self, run: str, task: str, answer: Mapping[str, Json] | None = None, *, rejected: bool = False, reason: str = ""
-    ) -> RunView:
+    ) -> Intervened:
         """Approve a task that waits for a person, or reject it: then it has failed.
 
         `answer`: values for the fields that the task asks for. Raises InvalidWorkflow if they do not fit.
         """
         more = {"task": task, "rejected": rejected, "answer": dict(answer or {})}
-        return answers.read(RunView, await self._ask(requests.intervene("approve", run, reason, **more)))
+        return answers.read(Intervened, await self._ask(requests.intervene("approve", run, reason, **more)))
 
-    async def pause(self, run: str, *, reason: str = "") -> RunView:
+    async def pause(self, run: str, *, reason: str = "") -> Intervened:
         """Pause a run: nothing new begins, and what runs goes on."""
-        return answers.read(RunView, await self._ask(requests.intervene("pause", run, reason)))
+        return answers.read(Intervened, await self._ask(requests.intervene("pause", run, reason)))
 
-    async def resume(self, run: str, *, reason: str = "") -> RunView:
+    async def resume(self, run: str, *, reason: str = "") -> Intervened:
         """Let a paused run go on."""
-        return answers.read(RunView, await self._ask(requests.intervene("resume", run, reason)))
+        return answers.read(Intervened, await self._ask(requests.intervene("resume", run, reason)))
 
     async def ends(self, runs: Sequence[str | Identified]) -> list[RunEnd]:
         """Return which of up to 10,000 runs, by id or as submitted, are over; runs that left the store are missing."""
@@ -422,7 +434,7 @@ class AsyncRun:
         """Ask for the end of the run; raises Conflict when it has ended."""
         return await self._client.cancel(self.id)
 
-    async def retry(self) -> RunView:
+    async def retry(self) -> Intervened:
         """Try the tasks again that did not succeed."""
         return await self._client.retry(self.id)
 

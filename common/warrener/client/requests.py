@@ -24,7 +24,7 @@ from warrener.values.problems import in_words, not_json, sentences
 
 if TYPE_CHECKING:
     from warrener.messages.run_ends import RunEnd
-    from warrener.workflows.builder import Workflow
+    from warrener.workflows.python.builder import Workflow
 
 
 TIMEOUT_S = 30.0
@@ -268,6 +268,12 @@ def list_alerts(
     return Ask("GET", "/alerts", query)
 
 
+def list_tasks(run: str, *, state: Sequence[str], **fields: str | int | None) -> Ask:
+    """Ask for a page of a run's tasks; `fields`: group, after, since, limit."""
+    query = {name: value for name, value in fields.items() if value is not None}
+    return Ask("GET", path_of("runs", run, "tasks"), {"state": _several(state), **query})
+
+
 def task(run: str, name: str, attempt: int | None) -> Ask:
     """Ask for a task, and for what an attempt was told to do."""
     return Ask("GET", path_of("runs", run, "tasks", name), {} if attempt is None else {"attempt": attempt})
@@ -287,15 +293,35 @@ def whole_log_page(run: str, task: str, *, attempt: int | None, start: int) -> A
     return Ask("GET", path_of("runs", run, "tasks", task, "logs", "whole"), query)
 
 
+def apply_targets(file: Mapping[str, Json], after: int) -> Ask:
+    """Ask for another targets file, which follows a version."""
+    return Ask("PUT", "/targets", body={"file": dict(file), "after": after, "by": default_owner()})
+
+
 def drain(name: str, *, host: bool, reason: str, by: str | None) -> Ask:
     """Ask that a worker or a host gets no more work."""
     body = {"by": by or default_owner(), "reason": reason}
     return Ask("PUT", path_of("drains", "host" if host else "worker", name), body=body)
 
 
+def pause_target(name: str, *, reason: str, by: str | None) -> Ask:
+    """Ask that a target gets no more jobs."""
+    return Ask("PUT", path_of("drains", "target", name), body={"by": by or default_owner(), "reason": reason})
+
+
+def resume_target(name: str) -> Ask:
+    """Ask that a target gets jobs again."""
+    return Ask("DELETE", path_of("drains", "target", name), safe=False)
+
+
 def undrain(name: str, *, host: bool) -> Ask:
     """Ask that a worker or a host works again."""
     return Ask("DELETE", path_of("drains", "host" if host else "worker", name), safe=False)
+
+
+def set_limit(name: str, most: int, *, reason: str, by: str | None) -> Ask:
+    """Ask for a limit."""
+    return Ask("PUT", path_of("limits", name), body={"most": most, "by": by or default_owner(), "reason": reason})
 
 
 # ── what is answered ────────────────────────────────────────────────────────────────────────────────────────────

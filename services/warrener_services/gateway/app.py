@@ -31,10 +31,24 @@ from .door.refusals import Refusals
 from .door.tokens import Tokens
 from .door.unreadable import Unreadable, unreadable
 from .gateway import Gateway
-from .routes import alerts, configuration, deployment, drains, interventions, parked, revisions, runs, tasks
+from .routes import (
+    alerts,
+    configuration,
+    deployment,
+    drains,
+    interventions,
+    limits,
+    parked,
+    revisions,
+    runs,
+    targets,
+    task_pages,
+    tasks,
+)
 from .routes.alerts import AlertsAsked
 from .routes.given import caller_of
 from .routes.runs import RunsAsked
+from .routes.task_pages import TasksAsked
 
 log = structlog.get_logger(__name__)
 
@@ -44,6 +58,10 @@ Submit workflows, look at their runs, and steer them.
 Accepted means committed: the answer 202 comes after the transaction, and repeating a submission with the same owner
 and key gives the same run. An answer 429 means that nothing was done: repeat it after `Retry-After`. On TCP
 every request carries `Authorization: Bearer <token>`; only `GET /health` does not.
+
+An intervention, and the retry of one run, is answered once the run's scheduler has carried it out: 202, or 409 with
+the reason for a refusal. After five seconds, and at once without a scheduler, the answer is 202 with `pending`: the
+intent is stored, so do not repeat it. Its `ticket` will stand among the `interventions` of the run.
 """
 _RETRY_AFTER_S = "2"
 
@@ -69,7 +87,7 @@ _REFUSALS: dict[int | str, dict[str, Any]] = {
 
 
 _BODY_FIELDS = [*Submission.model_fields, *AckAsked.model_fields]
-_QUERY_FIELDS = [*RunsAsked.model_fields, *AlertsAsked.model_fields]
+_QUERY_FIELDS = [*RunsAsked.model_fields, *AlertsAsked.model_fields, *TasksAsked.model_fields]
 
 _STATUS: Mapping[type[Exception], int] = {NotFound: 404, Conflict: 409}
 
@@ -100,7 +118,11 @@ def make_app(gateway: Gateway, *, tokens: Tokens, refusals: Refusals) -> App:
         generate_unique_id_function=lambda route: route.name,
     )
     app.state.gateway = gateway
-    for part in (runs, interventions, revisions, tasks, parked, alerts, deployment, drains, configuration):
+    parts = (
+        runs, interventions, revisions, task_pages, tasks, parked, alerts, deployment, drains, limits, configuration,
+        targets,
+    )  # fmt: skip
+    for part in parts:
         app.include_router(part.router, dependencies=[Depends(caller_of)])
     app.add_exception_handler(WarrenerError, _refused)
     app.add_exception_handler(RequestValidationError, _unreadable)

@@ -12,7 +12,7 @@ import structlog
 
 from warrener.broker import Broker, Message
 from warrener.clock import SharedClock
-from warrener.errors import BrokerUnavailable, StoreUnavailable
+from warrener.errors import BrokerUnavailable, StoreUnavailable, Unavailable
 from warrener.ids import new_token
 from warrener.messages.hints import Wake
 from warrener.messages.topology import CONTROL
@@ -20,6 +20,7 @@ from warrener.messages.wire import encode
 from warrener.runtime.parts import migrated
 from warrener.settings import Settings
 from warrener.store import Store, Transaction
+from warrener.workflows.targets_file.described import NO_FILE, Described, Holding, holding
 
 from .lately import Lately
 from .shown.pools import Pools
@@ -61,6 +62,8 @@ class Gateway:
     """How long the state of the store counts: a second while it is there, a tenth of one while it is away."""
     broker_trouble: Lately[str] = field(default_factory=lambda: Lately(lambda _trouble: 1.0))
     """The state of the parts is shared, because any client may ask for the gateway's health, at any rate."""
+    _targets: Lately[Holding] = field(default_factory=lambda: Lately(lambda _holding: 1.0))
+    _known_targets: Holding = NO_FILE
     _to_wake: set[int] = field(default_factory=set)
     _woken: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -85,6 +88,26 @@ class Gateway:
         """Apply the configuration for all programs."""
         rows = await self.store.read(lambda tx: tx.configuration.all())
         self.take_over({row.name: row.value for row in rows if row.value is not None})
+
+    async def described(self) -> Described:
+        """Return the targets file, as it was within the last second.
+
+        If it cannot be read, the last one serves: schedulers judge each run anyway.
+        """
+
+        async def look() -> Holding:
+            known = self._known_targets
+            try:
+                self._known_targets = await self.read(lambda tx: holding(tx, known))
+            except (Unavailable, ValueError) as error:
+                log.warning("runs are accepted by an earlier targets file", version=known.version, reason=str(error))
+            return self._known_targets
+
+        return (await self._targets(look)).described
+
+    def heed_targets(self) -> None:
+        """Read the targets file again for the next submission."""
+        self._targets = Lately(lambda _holding: 1.0)
 
     async def read(self, work: Callable[[Transaction], T]) -> T:
         self.known_shards()

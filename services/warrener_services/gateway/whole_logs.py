@@ -17,7 +17,7 @@ from warrener.runtime.questions import first_answer
 from warrener.store import Transaction
 
 from .gateway import Gateway
-from .shown.found import find_task
+from .shown.found import find_task_alone
 
 ANSWER_S = 10.0
 _ABOUT = "the store has the first and the newest part of the log of {} (without --whole)"
@@ -43,7 +43,7 @@ async def whole_log(gateway: Gateway, run: str, name: str, attempt: int | None, 
 
 def _where(tx: Transaction, run: str, name: str, attempt: int | None) -> tuple[AttemptRef, str | None, str]:
     """Find the attempt, its worker and its site."""
-    row, task, _ = find_task(tx, run, name)
+    row, task = find_task_alone(tx, run, name)
     if task.kind != Kind.JOB:
         raise NotFound(f"{name} is no job, and logs of jobs alone are kept whole: {_ABOUT.format('it')}")
     number = attempt or max(task.attempt, 1)

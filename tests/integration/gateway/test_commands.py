@@ -6,17 +6,20 @@ import asyncio
 import json
 import re
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Any
 
 import pytest
 from click.testing import Result
 from typer.testing import CliRunner
 
-from gateways import NOW
+from gateways import NOW, WORKFLOW, set_state
 from waiting import until
 from warrener.broker import Message
 from warrener.brokers import open_broker
 from warrener.client.on_asyncio import AsyncClient
+from warrener.errors import Refused
+from warrener.files.site import Site
 from warrener.kinds import Kind
 from warrener.messages.heartbeats import Attributes, Heartbeat
 from warrener.messages.hints import Elastic, Members, MemberSeen
@@ -101,6 +104,8 @@ async def test_settings_are_configured_while_programs_run(typed: Typed) -> None:
     listed = (await typed("config", "list")).stdout
     assert "backlog" in listed
     assert "5000" in listed
+    assert "Running programs have 5000 instead" in (await typed("settings", "backlog")).stdout
+    assert parsed(await typed("settings", "backlog", "--json"))["configured"] == "5000"
     assert "as each program's own settings say" in (await typed("config", "unset", "backlog")).stdout
     assert not parsed(await typed("config", "unset", "keep_runs", "--json"))["value"]
     assert parsed(await typed("config", "list", "--json")) == []
@@ -133,3 +138,71 @@ async def test_settings_are_explained(typed: Typed, monkeypatch: pytest.MonkeyPa
     assert "WARRENER_" in (await typed("settings", "--preset", "fleet")).stdout
     assert parsed(await typed("settings", "--preset", "laptop", "--json")) == {}
     assert "the presets are laptop, lab, fleet" in str((await typed("settings", "--preset", "x")).exception)
+
+
+TARGETS = """
+targets:
+  hpc: {largest: {cpus: 8}, options: {partition: [batch, gpu]}}
+programs:
+  plot: {hpc: {argv: [plot]}, here: {argv: [plot]}}
+"""
+
+
+async def test_targets_are_tried_applied_listed_and_shown(typed: Typed, tmp_path: Path) -> None:
+    (file := tmp_path / "targets.yaml").write_text(TARGETS)
+    assert not parsed(await typed("targets", "apply", str(file), "--dry-run", "--json"))["applied"]
+    assert "No targets are described" in (await typed("targets", "list")).stdout
+    assert "Version 1 holds" in (await typed("targets", "apply", str(file))).stdout
+    assert "Nothing changes" in (await typed("targets", "apply", str(file))).stdout
+    table = " ".join((await typed("targets", "list")).stdout.split())
+    assert "hpc cpus 8 partition batch, gpu plot here plot" in table
+    assert parsed(await typed("targets", "list", "--json"))["version"] == 1
+    assert "cpus: 8" in (await typed("targets", "show", "hpc")).stdout
+    assert parsed(await typed("targets", "show", "here", "--json"))["programs"] == {"plot": {"argv": ["plot"]}}
+    assert "did you mean 'hpc'" in str((await typed("targets", "show", "hpcc")).exception)
+
+
+@pytest.mark.parametrize("how", [(), ("--json",)])
+async def test_a_target_is_paused_and_resumed(typed: Typed, tmp_path: Path, how: tuple[str, ...]) -> None:
+    (file := tmp_path / "targets.yaml").write_text(TARGETS)
+    await typed("targets", "apply", str(file))
+    assert "hpc" in (await typed("targets", "pause", "hpc", "--reason", "new disks", *how)).stdout
+    assert re.search(r"hpc is paused .*new disks", (await typed("targets", "list")).stdout)
+    assert (await typed("targets", "resume", "hpc", *how)).exit_code == 0
+    assert "is paused" not in (await typed("targets", "list")).stdout
+
+
+async def test_a_limit_is_set_shown_and_removed(typed: Typed) -> None:
+    assert parsed(await typed("limits", "set", "tape", "3", "--json"))["most"] == 3
+    assert "tape 3 0 0" in " ".join((await typed("limits")).stdout.split())
+    assert "tape: 0 of 3 taken, 0 waiting" in (await typed("limits", "show", "tape")).stdout
+    assert parsed(await typed("limits", "show", "tape", "--json"))["held_by"] == []
+    assert "There is no limit tape any more" in (await typed("limits", "remove", "tape")).stdout
+    assert "There are no limits" in (await typed("limits")).stdout
+
+
+@pytest.mark.parametrize("named", [("job-a",), ("node1", "--host")])
+async def test_a_drain_is_shown_until_it_is_ended(
+    typed: Typed, client: AsyncClient, settings: Settings, named: tuple[str, ...]
+) -> None:
+    await tell(settings, "heartbeat", BEAT)
+    await until(client.workers)
+    assert f"{named[0]} gets no more work" in (await typed("drain", *named, "--reason", "new disks")).stdout
+    assert "new disks" in (await typed("workers")).stdout
+    assert f"{named[0]} gets work again" in (await typed("undrain", *named)).stdout
+    assert "new disks" not in (await typed("workers")).stdout
+
+
+async def test_a_site_is_cleaned_only_when_somebody_says_yes(
+    typed: Typed, client: AsyncClient, settings: Settings, store: Store
+) -> None:
+    run = await client.submit(WORKFLOW)
+    await set_state(store, run.id, "succeeded")
+    (folder := Site(settings.site, settings.site_folder).run_folder(run.id)).mkdir(parents=True)
+    assert "give --yes" in str((await typed("clean")).exception)
+    assert isinstance((await typed("clean", "--most", "much", "--yes")).exception, Refused)
+    assert "Nothing has to go" in (await typed("clean", "--yes")).stdout
+    assert run.id in (await typed("clean", "--older-than", "0s", "--dry-run")).stdout
+    assert folder.exists()
+    assert "Removed 1 folder" in (await typed("clean", "--older-than", "0s", "--yes")).stdout
+    assert not folder.exists()

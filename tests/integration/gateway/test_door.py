@@ -14,6 +14,7 @@ from gateways import TOKEN, running, settings_at
 from warrener.client.on_asyncio import AsyncClient
 from warrener.errors import (
     InvalidSettings,
+    Refused,
 )
 from warrener.settings import Settings
 from warrener_services.gateway.__main__ import run
@@ -106,6 +107,12 @@ async def test_a_large_body_is_refused_however_it_is_sent(raw: httpx.AsyncClient
         answer = await raw.post("/alerts/1/ack", content=content, headers={"Content-Type": "application/json"})
         assert answer.status_code == 413
         assert "larger than 1024 KiB" in answer.json()["problems"][0]
+
+
+async def test_a_definition_that_is_too_large_for_a_run_that_goes_on_is_named(client: AsyncClient) -> None:
+    tasks = {"a": {"job": {"argv": ["echo", "x" * 1024 * 1024]}}}
+    with pytest.raises(Refused, match=r"the definition .* is larger than 1024 KiB; .* --rescue"):
+        await client.rerun("d1zpmjh0g7qbnmez", workflow={"workflow": "w", "tasks": tasks})
 
 
 async def test_browsers_are_told_to_take_nothing_for_a_page(raw: httpx.AsyncClient) -> None:

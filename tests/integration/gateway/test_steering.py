@@ -25,6 +25,9 @@ from warrener.messages.topology import control
 from warrener.settings import Settings
 from warrener.store import Changes, Store
 from warrener.store.evidence import ParkedMessage
+from warrener.workflows.definition import Definition
+from warrener.workflows.mending.rescue import digests
+from warrener.workflows.planning import RunFacts
 from warrener_services.cli.__main__ import app
 
 
@@ -205,6 +208,22 @@ async def test_a_rerun_with_a_mended_workflow_names_tasks_that_are_there(client:
     await set_state(store, run, "failed")
     with pytest.raises(NotFound, match="has no task 'plto'"):
         await client.rerun(run, tasks=["plto"], workflow=WORKFLOW)
+
+
+async def test_a_rescue_and_a_rerun_with_the_file_keep_added_tasks(client: AsyncClient, store: Store) -> None:
+    task = {"call": {"function": "demo.f"}}
+    workflow = {"workflow": "w", "tasks": {"a": {**task, "adds": True}}}
+    digest = digests(Definition.parse(workflow).plan({}, run=RunFacts("r", "me")))["a"]
+    rescue = {"workflow": "w", "tasks": {"a": {"digest": digest, "output": {"tasks": {"x": task}}}}}
+    run = (await client.submit(workflow, rescue=rescue)).id
+    await set_state(store, run, "failed")
+    await client.rerun(run, workflow=workflow)
+    await client.submit_many(workflow, [RunAsked(rescue=rescue), RunAsked()], owner="ada")
+    intents = await store.read(lambda tx: tx.intents.pending(range(16), 9))
+    alone, rerun, among_others = (json.loads(one.detail or "") for one in intents)
+    text = await store.read(lambda tx: tx.runs.definition(rerun["digest"]))
+    assert [*json.loads(text or "")["tasks"]] == ["a", "x"]
+    assert ([*alone["done"]], [*among_others["done"]]) == (["a"], [])
 
 
 async def test_a_run_with_a_very_long_definition_is_not_changed(client: AsyncClient, store: Store) -> None:

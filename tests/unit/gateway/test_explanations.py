@@ -42,8 +42,10 @@ def worker(name: str = "job-a", **fields: Any) -> WorkerView:
     return WorkerView(**(whole | fields))
 
 
-def said(row: TaskRow, *, of: RunRow | None = None, needs: Any = (), attempts: Any = (), workers: Any = ()) -> str:
-    sentence = why(row, of or run(), needs, attempts, workers, NOW)
+def said(
+    row: TaskRow, *, of: RunRow | None = None, needs: Any = (), attempts: Any = (), workers: Any = (), says: str = ""
+) -> str:
+    sentence = why(row, of or run(), needs, attempts, workers, NOW, says=says)
     assert sentence.endswith(".")
     assert "\n" not in sentence
     return sentence
@@ -95,6 +97,7 @@ def test_without_a_worker_of_its_kind_it_says_which_program_to_start() -> None:
     sentence = said(task(state=State.READY))
     assert "no worker of kind job is alive" in sentence
     assert "`warrener serve job_submission`" in sentence
+    assert "its log says why" in sentence, "its host or its batch system may not answer"
 
 
 def test_a_silent_worker_is_named_as_silent() -> None:
@@ -156,6 +159,13 @@ def test_a_run_bound_to_a_site_waits_for_a_worker_there() -> None:
     assert "alive at site cluster" in sentence
 
 
+def test_at_a_lost_site_the_tasks_are_named_whose_files_are_there() -> None:
+    needs = [task("fetch", kind="stage", lane="stage", state=State.SUCCEEDED), task("ask", lane="call.a")]
+    sentence = said(task(state=State.READY), of=run(site="cluster"), needs=needs, workers=[worker()])
+    assert "The files of fetch are there; if they are lost, " in sentence
+    assert sentence.endswith(f"`warrener rerun {RUN_ID} --from fetch` makes them anew.")
+
+
 def test_a_grace_says_when_it_ends() -> None:
     row = task(state=State.READY, ready_at=NOW - timedelta(seconds=10), policy='{"grace_s":60}')
     assert "(it expires at 12:00:50 UTC)" in said(row, workers=[worker()])
@@ -167,12 +177,20 @@ def test_a_task_in_flight_says_where_and_since_when() -> None:
     assert "by 12:00:55 UTC, it is ordered again" in said(ordered)
     row = task(state=State.RUNNING, worker=WorkerName("job-a"), started_at=NOW - timedelta(minutes=5))
     assert said(row) == "It runs on job-a since 11:55:00 UTC (5 min ago)."
+    assert said(row, says="job 7 is held there").endswith("(5 min ago). It says: job 7 is held there.")
 
 
 @pytest.mark.parametrize(("on_lost", "then"), [("retry", "placed anew"), ("fail", "it fails"), ("hold", "cancel")])
 def test_an_unreachable_task_says_what_happens_unless_its_worker_comes_back(on_lost: str, then: str) -> None:
     row = task(state=State.UNREACHABLE, worker=WorkerName("job-a"), policy=f'{{"on_lost":"{on_lost}"}}')
     assert then in said(row)
+
+
+def test_a_job_elsewhere_that_nobody_looks_after_says_since_when() -> None:
+    row = task(state=State.UNREACHABLE, worker=WorkerName("hpc"), policy='{"outlives":true}')
+    silent = worker("hpc", state="silent", heard_at=NOW - timedelta(hours=2))
+    assert "nobody has looked after it since 10:00:00 UTC (2 h ago)" in said(row, workers=[silent])
+    assert "nobody has looked after it. Start its worker hpc, there or on another host" in said(row)
 
 
 @pytest.mark.parametrize("state", list(State))
@@ -191,7 +209,9 @@ def test_a_failure_is_told_in_one_line_with_the_way_back() -> None:
 def test_a_run_that_nobody_took_up_says_how_to_start_a_scheduler() -> None:
     assert "`warrener serve scheduler`" in why_run(run(state="accepted"), 0, NOW)
     assert why_run(run(), 2, NOW) == "It waits for 2 tasks that are not finished."
-    assert why_run(run(state="failed", finished_at=NOW), 0, NOW).startswith("It failed at 12:00:00")
+    assert why_run(run(state="failed", finished_at=NOW), 0, NOW) == (
+        f"It failed at 12:00:00 UTC; `warrener status {RUN_ID}` says why."
+    )
 
 
 def test_a_run_that_goes_on_in_parts_does_not_claim_to_be_over_or_paused() -> None:
@@ -202,6 +222,13 @@ def test_a_run_that_goes_on_in_parts_does_not_claim_to_be_over_or_paused() -> No
     assert not run_view(reopening).is_over
     assert run_view(run(state="failed", finished_at=NOW)).is_over
     assert said(task(), of=reopening) == f"Its run is about to go on; see `warrener why {RUN_ID}`."
+
+
+def test_a_task_whose_target_is_paused_says_how_it_goes_on() -> None:
+    row = task(state=State.READY, ready_at=NOW, lane="job.hpc")
+    paused = worker(state="drained", apps=["hpc"], note="its target was paused by ada: new disks")
+    says = "its target was paused by ada: new disks; `warrener targets resume hpc` lets it go on"
+    assert said(row, workers=[paused]) == f"It is ready, but {says}."
 
 
 def test_a_task_that_waits_for_drained_or_quarantined_workers_is_told_so() -> None:

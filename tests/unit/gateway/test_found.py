@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from rig import Hand, Rig, call
+from rig import Hand, Rig, begin, call
 from warrener.messages.reports import Outcome
 from warrener.states import State
 from warrener_services.gateway.shown.found import find_run, run_detail
+from warrener_services.gateway.shown.task_pages import group_page
 
 
 def test_of_a_large_run_the_failed_and_the_running_are_shown_first(rig: Rig) -> None:
@@ -20,3 +21,11 @@ def test_of_a_large_run_the_failed_and_the_running_are_shown_first(rig: Rig) -> 
     assert [task.state for task in some.tasks] == [State.FAILED, State.ORDERED, State.ORDERED]
     assert (some.left_out, none.left_out) == (17, 20)
     assert whole.counts == some.counts == none.counts
+
+
+def test_groups_are_counted_with_and_without_a_bound(rig: Rig) -> None:
+    tasks = {"a": call(group="bound"), "m": call(group="loose", for_each=[1, 2]), "z": call()}
+    run = begin(rig, tasks, groups={"bound": {"max": 1}})
+    rig.wait(seconds=1)
+    groups = rig.do(lambda tx: group_page(tx, run)).groups
+    assert {one.name: sum(one.counts.values()) for one in groups} == {"": 5, "bound": 1, "loose": 3, "m": 2}

@@ -8,7 +8,7 @@ from typing import Any
 from warrener.kinds import Kind
 from warrener.messages.heartbeats import HEARD_FOR, Attributes, Heartbeat
 from warrener.messages.hints import Members, MemberSeen
-from warrener.rules import tags
+from warrener.rules.fleet import tags
 from warrener_services.gateway.shown.roll import ASK_AGAIN_AFTER, FORGOTTEN_AFTER, Roll
 
 NOW = datetime(2026, 11, 21, 12, tzinfo=UTC)

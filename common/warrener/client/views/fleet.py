@@ -10,6 +10,7 @@ from warrener.client.views import Asked, View
 from warrener.messages.heartbeats import Attributes
 from warrener.values.bounds import MANY, Load, Number, Storable, Text
 from warrener.values.instants import Instant
+from warrener.values.json_text import Json
 
 
 class TagView(View):
@@ -46,6 +47,9 @@ class WorkerView(View):
     attributes: Attributes | None = None
     withheld: Number = Field(default=0, description="How many slots it keeps empty for the load of its host.")
     limit: Number | None = Field(default=None, description="How many slots it may fill, if not all; it says so itself.")
+    beside: list[Text] = Field(
+        default=[], max_length=MANY, description="The hosts of workers with its name that stand by."
+    )
     note: Text = Field(default="", description="Why it gets less work than it could take, or none.")
 
 
@@ -64,6 +68,26 @@ class ConfiguredAsked(Asked):
     value: str = Field(max_length=200)
 
 
+class TargetsView(View):
+    """A version of the targets file; 0: there never was one."""
+
+    version: Number
+    file: dict[Text, Json] = Field(default={}, max_length=MANY, description="Its targets and programs.")
+    by: Text = ""
+    at: Instant | None = None
+    paused: dict[Text, Text] = Field(default={}, max_length=MANY, description="By target: who has paused it, and why.")
+
+
+class TargetsAsked(Asked):
+    """A targets file that should hold."""
+
+    file: dict[str, Json] = Field(description="Its targets and programs; empty: the deployment describes none.")
+    after: int = Field(ge=0, le=2**31 - 2, description="The version that it follows.")
+    by: Annotated[str, Storable] = Field(
+        default="somebody", min_length=1, max_length=100, description="The person who applies it."
+    )
+
+
 class MemberView(View):
     """A member of the gossip pool: a host, or a program with an agent of its own."""
 
@@ -79,9 +103,9 @@ class MemberView(View):
 
 
 class DrainView(View):
-    """A worker or a host that gets no more work, by the word of a person."""
+    """A worker, a host or a target that gets no more work, by the word of a person."""
 
-    what: Literal["worker", "host"]
+    what: Literal["worker", "host", "target"]
     name: Text
     by: Text
     reason: Text = ""
@@ -91,6 +115,43 @@ class DrainView(View):
 class DrainAsked(Asked):
     """The wish for a drain, with its reason."""
 
+    by: Annotated[str, Storable] = Field(
+        default="somebody", min_length=1, max_length=100, description="The person who wants it."
+    )
+    reason: Annotated[str, Storable] = Field(default="", max_length=500, description="Why.")
+
+
+class LimitView(View):
+    """A limit: how much work may go on at a time under one name."""
+
+    name: Text
+    most: Number | None = Field(default=None, description="The most that may go on; null: it was removed.")
+    used: Number = 0
+    waiting: Number = Field(default=0, description="How many ready tasks name it; those with room for them included.")
+    by: Text = ""
+    reason: Text = ""
+    at: Instant | None = None
+
+
+class LimitTask(View):
+    """A task that has a limit, or waits for it."""
+
+    run: Text
+    task: Text
+    since: Instant | None = None
+
+
+class LimitDetail(LimitView):
+    """A limit with the tasks that have it, and the next ones, the first of each."""
+
+    held_by: list[LimitTask] = Field(default=[], max_length=MANY)
+    next: list[LimitTask] = Field(default=[], max_length=MANY)
+
+
+class LimitAsked(Asked):
+    """The wish for a limit."""
+
+    most: int = Field(ge=0, le=1_000_000, strict=True, description="The most that may go on at a time.")
     by: Annotated[str, Storable] = Field(
         default="somebody", min_length=1, max_length=100, description="The person who wants it."
     )

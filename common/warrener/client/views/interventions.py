@@ -31,6 +31,7 @@ class RerunAsked(InterventionAsked):
     )
     alone: bool = Field(default=False, description="Only the named tasks, and nothing that follows them.")
     cancel: bool = Field(default=False, description="Cancel the present attempts of these tasks, instead of refusing.")
+    fresh_items: bool = Field(default=False, description="Maps among these tasks find their items anew, and run all.")
     workflow: dict[str, Json] | None = Field(
         default=None, description="A mended definition. Tasks that it changes run again, too."
     )
@@ -69,7 +70,7 @@ class AnswerAsked(InterventionAsked):
 
 
 class InterventionView(View):
-    """An intervention in a run. `who`: the caller that the gateway knew, and the claimed name in brackets."""
+    """An intervention in a run. `who`: the known caller, and the claimed name: `token (claims to be 'ada')`."""
 
     what: Text
     at: Instant
@@ -77,3 +78,4 @@ class InterventionView(View):
     reason: Text | None = None
     detail: dict[Text, Json] = Field(default={}, max_length=MANY)
     problem: Text | None = Field(default=None, description="Why it had no effect.")
+    ticket: Text | None = Field(default=None, description="The answer to the request had the same one.")

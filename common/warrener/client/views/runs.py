@@ -24,12 +24,14 @@ class RunAsked(Asked):
     """One run of a batch."""
 
     key: KeyText | None = Field(default=None, description="Idempotency key: the same owner and key, the same run.")
-    params: dict[str, Json] = Field(default={}, description="Values of the workflow's parameters.")
+    params: dict[str, Json] = Field(default_factory=dict, description="Values of the workflow's parameters.")
     priority: Annotated[int, Field(ge=0, le=9)] | None = Field(
         default=None, description="0 to 9, 9 goes first; overrides the priority of every task."
     )
     logical_time: Instant | None = Field(default=None, description="The moment that the run is about.")
-    tags: list[TagText] = Field(default=[], max_length=MOST_TAGS, description="Words to find the run again by.")
+    tags: list[TagText] = Field(
+        default_factory=list, max_length=MOST_TAGS, description="Words to find the run again by."
+    )
     note: NoteText = Field(default="", description="For people.")
     rescue: dict[str, Json] | None = Field(
         default=None,
@@ -137,16 +139,27 @@ class RunView(View):
     site: Text | None = None
     accepted_at: Instant
     finished_at: Instant | None = None
-    task_count: Number = Field(default=0, description="0 until a scheduler has taken the run up.")
+    task_count: Number = Field(default=0, description="0 until a scheduler has taken the run up. Replaced items count.")
     unfinished: Number = 0
     failed: Number = 0
     cancelled: Number = 0
     paused_at: Instant | None = Field(default=None, description="If the run has ended, it is about to go on.")
+    goes_on: bool = Field(
+        default=False,
+        description="The run has ended, but a retry, rerun or skip waits for its scheduler. Lists do not tell this.",
+    )
 
     @property
     def is_over(self) -> bool:
         """Whether the run has ended, and is not about to go on."""
-        return self.state in FINAL and self.paused_at is None
+        return self.state in FINAL and self.paused_at is None and not self.goes_on
+
+
+class Intervened(RunView):
+    """A run after an intervention; with `pending`, the run before it."""
+
+    pending: Text = Field(default="", description="Why the stored intent is not carried out yet; empty if it is.")
+    ticket: Text = Field(default="", description="The intervention has this ticket among those of the run.")
 
 
 class RunDetail(RunView):

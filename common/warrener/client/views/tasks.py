@@ -50,6 +50,32 @@ class TaskView(View):
     )
 
 
+class TaskPage(View):
+    """Some tasks of a run, by their numbers."""
+
+    tasks: list[TaskView] = Field(max_length=MANY)
+    next: Number | None = Field(default=None, description="Give it as `after` for the following page; null at the end.")
+    changed: Text | None = Field(
+        default=None, description="Only on a first page. Give it as `since` later, for the tasks that have changed."
+    )
+
+
+class GroupView(View):
+    """The tasks of a run that name one group, or the items of a map that have begun."""
+
+    name: Text = Field(description="That of the group or of the map; empty for all tasks of the run.")
+    counts: dict[Text, Number] = Field(max_length=MANY, description="How many tasks are in each state.")
+    first_start: Instant | None = None
+    last_end: Instant | None = None
+
+
+class GroupPage(View):
+    """The first groups of a run, and how many more it has."""
+
+    groups: list[GroupView] = Field(max_length=MANY)
+    left_out: Number = 0
+
+
 class AttemptView(View):
     """An attempt that ended without ending its task."""
 

@@ -41,6 +41,8 @@ _CLOSE = (b"connection", b"close")
 body, which is not kept."""
 _TOO_SLOW = 408
 _NO_TOKEN = "this gateway wants its token: set WARRENER_TOKEN to the one it was started with"  # noqa: S105 - a sentence
+_WITH_DEFINITION = ("/rerun", "/change")
+_NEW_RUN = "let a new run do the rest: `warrener rescue RUN > DONE`, then `warrener submit FILE --rescue DONE`"
 _NO_JSON = "the body is no JSON by its head: send it with Content-Type: application/json"
 
 
@@ -81,11 +83,9 @@ class Guard:
 
     async def _body(self, scope: Scope, receive: Receive, held: ExitStack) -> bytes:
         """Read a whole body, chunked or not, while there is room for it."""
-        size_bytes = _size(scope)
-        submission = scope["path"] == "/runs" and scope["method"] == "POST"
-        most = MAX_SUBMISSION_BYTES if submission else MAX_BODY_BYTES
-        if size_bytes > most:
-            raise _too_large(most)
+        size_bytes, submission = _size(scope), _is_submission(scope)
+        if size_bytes > _most(scope):
+            raise _too_large(scope)
         held.enter_context(self._room.held_for(submission=submission, size_bytes=min(size_bytes, MAX_BODY_BYTES)))
         if not size_bytes:
             return b""
@@ -93,15 +93,15 @@ class Guard:
             raise _Refusal(415, "a body that is not sent as JSON", _NO_JSON)
         event = await _next(receive)
         first: bytes = event.get("body", b"")
-        return await self._rest(first, most, receive, held) if event.get("more_body", False) else first
+        return await self._rest(first, scope, receive, held) if event.get("more_body", False) else first
 
-    async def _rest(self, first: bytes, most: int, receive: Receive, held: ExitStack) -> bytes:
-        body, large = bytearray(first), False
+    async def _rest(self, first: bytes, scope: Scope, receive: Receive, held: ExitStack) -> bytes:
+        body, most, large = bytearray(first), _most(scope), False
         clock = asyncio.get_running_loop().time
         begun_s, more = clock(), True
         while more:
             if len(body) > most:
-                raise _too_large(most)
+                raise _too_large(scope)
             if len(body) > MAX_BODY_BYTES and not large:
                 large = True
                 held.enter_context(self._room.held_for_a_large_one())
@@ -109,7 +109,7 @@ class Guard:
             body += event.get("body", b"")
             more = event.get("more_body", False)
         if len(body) > most:
-            raise _too_large(most)
+            raise _too_large(scope)
         return bytes(body)
 
 
@@ -131,13 +131,19 @@ def _client(scope: Scope) -> str:
     return scope["client"][0] if scope.get("client") else "the socket"
 
 
-def _too_large(most: int) -> _Refusal:
-    return _Refusal(
-        413,
-        "a body that is too large",
-        f"the body is larger than {most // 1024} KiB; submit in smaller batches, and stage data instead of sending it"
-        " along",
-    )
+def _is_submission(scope: Scope) -> bool:
+    return bool(scope["path"] == "/runs" and scope["method"] == "POST")
+
+
+def _most(scope: Scope) -> int:
+    return MAX_SUBMISSION_BYTES if _is_submission(scope) else MAX_BODY_BYTES
+
+
+def _too_large(scope: Scope) -> _Refusal:
+    what, advice = "body", "submit in smaller batches, and stage data instead of sending it along"
+    if scope["path"].endswith(_WITH_DEFINITION):
+        what, advice = "definition for a run that goes on", _NEW_RUN
+    return _Refusal(413, "a body that is too large", f"the {what} is larger than {_most(scope) // 1024} KiB; {advice}")
 
 
 def _size(scope: Scope) -> int:

@@ -5,21 +5,22 @@ from __future__ import annotations
 from fastapi import APIRouter
 
 from warrener.client.views.interventions import AnswerAsked, InterventionAsked, RerunAsked, SkipAsked
-from warrener.client.views.runs import RunView
+from warrener.client.views.runs import Intervened
 from warrener.errors import Conflict, InvalidWorkflow, NotFound
 from warrener.ids import TaskRef
 from warrener.kinds import Kind
 from warrener.runs import FINAL, RunState
-from warrener.store import Changes, Transaction
-from warrener.store.intents import What, Wish
+from warrener.store import Transaction
+from warrener.store.intents import What
 from warrener.store.runs import RunRow
-from warrener.values.json_text import Json, compact
+from warrener.values.json_text import Json
 from warrener.values.problems import meant
 from warrener.workflows.fields.params import fill_params, read_params
+from warrener.workflows.mending.rescue import too_long_output
 from warrener.workflows.packed import asked_of
-from warrener.workflows.rescue import too_long_output
 from warrener_services.gateway.gateway import Gateway
-from warrener_services.gateway.shown.found import find_run, run_view
+from warrener_services.gateway.intending import intend
+from warrener_services.gateway.shown.found import find_run
 
 from .given import TheCaller, TheGateway, TheRun
 from .revisions import rerun_with
@@ -28,22 +29,26 @@ router = APIRouter(prefix="/runs/{run}", tags=["interventions"])
 
 
 @router.post("/rerun", status_code=202, summary="Run tasks of a run again")
-async def rerun(run: TheRun, asked: RerunAsked, caller: TheCaller, gateway: TheGateway) -> RunView:
-    """Answer once the intent is committed. Unless tasks are named, those run again that failed, and all behind them."""
+async def rerun(run: TheRun, asked: RerunAsked, caller: TheCaller, gateway: TheGateway) -> Intervened:
+    """Unless tasks are named, those run again that failed, and all behind them."""
     if asked.alone and not asked.tasks:
         raise Conflict("alone: name the tasks that are to run again")
     if asked.workflow is not None:
+        if asked.fresh_items:
+            raise Conflict("fresh_items: leave it out with a mended workflow, whose changed maps find their items anew")
         if asked.alone or asked.cancel:
             raise Conflict("workflow: a run with a mended workflow goes on with all that follows, once it has stopped")
         await gateway.read(lambda tx: _check_names(tx, find_run(tx, run), asked.tasks))
         return await rerun_with(gateway, caller, run, asked)
     detail: dict[str, Json] = {"tasks": asked.tasks, "alone": asked.alone, "cancel": asked.cancel}
+    if asked.fresh_items:
+        detail["fresh_items"] = True
     return await _intend(gateway, run, "rerun", asked, detail, asked.tasks)
 
 
 @router.post("/skip", status_code=202, summary="Pass over a task of a run")
-async def skip(run: TheRun, asked: SkipAsked, gateway: TheGateway) -> RunView:
-    """Answer once the intent is committed. The run goes on as if the task had been skipped, or had succeeded."""
+async def skip(run: TheRun, asked: SkipAsked, gateway: TheGateway) -> Intervened:
+    """The run goes on as if the task had been skipped, or had succeeded."""
     if asked.output is not None and not asked.succeeded:
         raise Conflict("output: only a task that counts as succeeded has one; add succeeded: true")
     _check_length(asked.output, "output")
@@ -52,20 +57,20 @@ async def skip(run: TheRun, asked: SkipAsked, gateway: TheGateway) -> RunView:
 
 
 @router.post("/pause", status_code=202, summary="Pause a run")
-async def pause(run: TheRun, asked: InterventionAsked, gateway: TheGateway) -> RunView:
-    """Answer once the intent is committed. Nothing new begins; what runs goes on."""
+async def pause(run: TheRun, asked: InterventionAsked, gateway: TheGateway) -> Intervened:
+    """Nothing new begins; what runs goes on."""
     return await _intend(gateway, run, "pause", asked)
 
 
 @router.post("/resume", status_code=202, summary="Let a paused run go on")
-async def resume(run: TheRun, asked: InterventionAsked, gateway: TheGateway) -> RunView:
-    """Answer once the intent is committed."""
+async def resume(run: TheRun, asked: InterventionAsked, gateway: TheGateway) -> Intervened:
+    """The tasks that the pause has held become ready."""
     return await _intend(gateway, run, "resume", asked)
 
 
 @router.post("/approve", status_code=202, summary="Approve or reject a task that waits for a person")
-async def approve(run: TheRun, asked: AnswerAsked, gateway: TheGateway) -> RunView:
-    """Answer once the intent is committed. A rejected task has failed."""
+async def approve(run: TheRun, asked: AnswerAsked, gateway: TheGateway) -> Intervened:
+    """A rejected task has failed."""
     what: What = "reject" if asked.rejected else "approve"
     detail: dict[str, Json] = {"tasks": [asked.task]}
     if asked.rejected and asked.answer:
@@ -98,21 +103,15 @@ def _check_length(output: Json, name: str) -> None:
 async def _intend(  # noqa: PLR0917 - the parts of an intent
     gateway: Gateway, prefix: str, what: What, asked: InterventionAsked, detail: dict[str, Json] | None = None,
     tasks: list[str] | None = None,
-) -> RunView:  # fmt: skip
-    who = f"token ({asked.name})" if asked.name else "token"
-    wish = (gateway.clock.now(), asked.reason or None, compact(detail) if detail else None, who)
-
-    def write(tx: Transaction) -> RunRow:
+) -> Intervened:  # fmt: skip
+    def prepare(tx: Transaction) -> RunRow:
         run = find_run(tx, prefix)
         if problem := _problem(run, what):
             raise Conflict(problem)
         _check_names(tx, run, tasks or [])
-        tx.write(Changes(wanted=[Wish(run.id, what, *wish)]))
         return run
 
-    run = await gateway.write(write)
-    gateway.wake({run.shard})
-    return run_view(run)
+    return await intend(gateway, what, asked, detail or {}, prepare)
 
 
 def _problem(run: RunRow, what: What) -> str:

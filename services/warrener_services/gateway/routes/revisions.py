@@ -11,22 +11,23 @@ from typing import Any
 from fastapi import APIRouter
 
 from warrener.client.views.interventions import AddAsked, ChangeAsked, InterventionAsked, RerunAsked
-from warrener.client.views.runs import RunView
+from warrener.client.views.runs import Intervened
 from warrener.errors import Conflict, InvalidWorkflow, NotFound
 from warrener.runs import FINAL, RunState
 from warrener.store import Changes, Transaction
-from warrener.store.intents import What, Wish
+from warrener.store.intents import What
 from warrener.store.runs import RunRow
 from warrener.values.json_text import Json, compact
 from warrener.workflows.definition import Definition
 from warrener.workflows.fields.policy import is_said
-from warrener.workflows.rescue import digests, done_in
-from warrener.workflows.revision import with_fields, with_more
+from warrener.workflows.mending.rescue import digests, done_in
+from warrener.workflows.mending.revision import with_added_of, with_fields, with_more
 from warrener.workflows.submission import facts_of
 from warrener_services.gateway.accepting import checked
 from warrener_services.gateway.callers import Caller
 from warrener_services.gateway.gateway import Gateway
-from warrener_services.gateway.shown.found import check_outputs, find_run, output_of, outputs_of_items, run_view
+from warrener_services.gateway.intending import intend
+from warrener_services.gateway.shown.found import check_outputs, find_run, output_of, outputs_of_items
 
 from .given import TheCaller, TheGateway, TheRun
 
@@ -37,8 +38,8 @@ router = APIRouter(prefix="/runs/{run}", tags=["interventions"])
 
 
 @router.post("/change", status_code=202, summary="Change what has not begun of a run")
-async def change(run: TheRun, asked: ChangeAsked, caller: TheCaller, gateway: TheGateway) -> RunView:
-    """Answer once the intent is committed. Tasks that have begun stay as they are."""
+async def change(run: TheRun, asked: ChangeAsked, caller: TheCaller, gateway: TheGateway) -> Intervened:
+    """Tasks that have begun stay as they are."""
     if asked.task is None and asked.fields:
         raise Conflict("fields: they belong to a task; name it in task")
     if asked.task is not None and (asked.workflow or not asked.fields):
@@ -48,15 +49,15 @@ async def change(run: TheRun, asked: ChangeAsked, caller: TheCaller, gateway: Th
     return await _revise(gateway, caller, run, "change", asked, asked)
 
 
-async def rerun_with(gateway: Gateway, caller: Caller, run: str, asked: RerunAsked) -> RunView:
+async def rerun_with(gateway: Gateway, caller: Caller, run: str, asked: RerunAsked) -> Intervened:
     """Run tasks of a run again, with a mended workflow: also those that have another form in it."""
     change = ChangeAsked(workflow=asked.workflow)
     return await _revise(gateway, caller, run, "rerun", asked, change, tasks=asked.tasks)
 
 
 @router.post("/add", status_code=202, summary="Add tasks to a run")
-async def add(run: TheRun, asked: AddAsked, caller: TheCaller, gateway: TheGateway) -> RunView:
-    """Answer once the intent is committed. The new tasks may need those that the run has."""
+async def add(run: TheRun, asked: AddAsked, caller: TheCaller, gateway: TheGateway) -> Intervened:
+    """The new tasks may need those that the run has."""
     return await _revise(gateway, caller, run, "add", asked, ChangeAsked(), more=asked.workflow)
 
 
@@ -87,15 +88,19 @@ async def rescue(run: TheRun, gateway: TheGateway) -> dict[str, Json]:
 async def _revise(  # noqa: PLR0917 - who asks, for what, and how
     gateway: Gateway, caller: Caller, prefix: str, what: What, asked: InterventionAsked, change: ChangeAsked, *,
     more: Mapping[str, Json] | None = None, tasks: list[str] | None = None,
-) -> RunView:  # fmt: skip
+) -> Intervened:  # fmt: skip
     found, text = await gateway.read(lambda tx: _found(tx, prefix, what))
     if len(text) > _LONGEST_TEXT:
         says = f"has {len(text):,} characters; a run can be changed with up to {_LONGEST_TEXT:,}"
-        raise Conflict(f"the definition of run {found.id} {says}")
+        rest = f"`warrener rescue {found.id} > DONE`, then `warrener submit FILE --rescue DONE`"
+        raise Conflict(f"the definition of run {found.id} {says}. Let a new run do the rest: {rest}")
     params = {**json.loads(found.params), **change.params}
     definition = await asyncio.to_thread(_revised, text, change, more)
     body = compact({"workflow": definition, "params": params, "key": "revision"}).encode()
-    row = (await checked(gateway, caller, body)).definition
+    revised = await checked(gateway, caller, body)
+    if revised.misfits:
+        raise InvalidWorkflow(revised.misfits)
+    row = revised.definition
     detail: dict[str, Any] = {"digest": row.digest, "was": {"digest": found.digest}}
     if tasks:
         detail["tasks"] = tasks
@@ -105,19 +110,17 @@ async def _revise(  # noqa: PLR0917 - who asks, for what, and how
         detail |= {"priority": change.priority, "was": {**detail["was"], "priority": found.priority}}
     if change.task is not None:
         detail |= {"must": [change.task], "fields": change.fields}
-    who = f"token ({asked.name})" if asked.name else "token"
-    wish = Wish(found.id, what, gateway.clock.now(), asked.reason or None, compact(detail), who)
+        before = json.loads(text)["tasks"][change.task]
+        detail["was"]["fields"] = {name: before.get(name) for name in change.fields}
 
-    def write(tx: Transaction) -> RunRow:
+    def prepare(tx: Transaction) -> RunRow:
         now = _revised_by_all(tx, find_run(tx, found.id))
         if (now.digest, now.params) != (found.digest, found.params):
             raise Conflict(f"somebody else has changed run {found.id} at the same moment; ask again")
-        tx.write(Changes(definitions=[row], wanted=[wish]))
+        tx.write(Changes(definitions=[row]))
         return find_run(tx, found.id)
 
-    run = await gateway.write(write)
-    gateway.wake({run.shard})
-    return run_view(run)
+    return await intend(gateway, what, asked, detail, prepare)
 
 
 def _found(tx: Transaction, prefix: str, what: What) -> tuple[RunRow, str]:
@@ -150,7 +153,7 @@ def _revised(text: str, change: ChangeAsked, more: Mapping[str, Json] | None) ->
         if change.workflow.get("workflow") != definition["workflow"]:
             says = f"workflow: this is another one; the run is one of {definition['workflow']}"
             raise InvalidWorkflow([says])
-        return change.workflow
+        return with_added_of(change.workflow, definition)
     if more is not None:
         return with_more(definition, more)
     return definition if change.task is None else with_fields(definition, change.task, change.fields)

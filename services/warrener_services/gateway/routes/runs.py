@@ -13,9 +13,11 @@ from fastapi import APIRouter, Query, Response
 from pydantic import Field, PlainValidator
 
 from warrener.client.views import LIMIT, Asked
+from warrener.client.views.interventions import InterventionAsked
 from warrener.client.views.runs import (
     CancelAsked,
     Intended,
+    Intervened,
     ResultsAsked,
     RunDetail,
     RunPage,
@@ -44,16 +46,21 @@ from warrener.values.json_text import Json
 from warrener.values.problems import show as show_value
 from warrener_services.gateway.accepting import accept
 from warrener_services.gateway.gateway import Gateway
+from warrener_services.gateway.intending import intend
+from warrener_services.gateway.shown.course import around_of
 from warrener_services.gateway.shown.explanations import why, why_run
 from warrener_services.gateway.shown.found import (
     check_outputs,
     find_run,
+    goes_on,
+    last_words,
     output_of,
     outputs_of_items,
     run_detail,
     run_view,
     shown,
 )
+from warrener_services.gateway.shown.limits import limits_of
 from warrener_services.gateway.shown.results import results_of
 from warrener_services.gateway.shown.worker_states import standing
 
@@ -208,15 +215,19 @@ async def why_of_run(run: TheRun, gateway: TheGateway) -> WaitingPage:
             upstream.setdefault(n, []).append(need)
         deaths = Counter(death.n for death in tx.restraints.deaths([row.shard]) if death.run == row.id)
         unfinished = [task for task in tasks if task.state not in FINAL_TASKS]
+        limits, words = limits_of(tx, unfinished), last_words(tx, unfinished[:_EXPLAINED])
+        around = around_of(tx, row, unfinished[:_EXPLAINED])
 
         def sentence_of(task: TaskRow) -> str:
-            needs = [by_n[n] for n in upstream.get(task.n, ())]
-            return why(task, row, needs, tx.tasks.attempts(task.ref), workers, now, deaths=deaths[task.n])
+            needs, attempts = [by_n[n] for n in upstream.get(task.n, ())], tx.tasks.attempts(task.ref)
+            told: dict[str, Any] = {"deaths": deaths[task.n], "limits": limits, "says": words.get(task.n, "")}
+            return why(task, row, needs, attempts, workers, now, around=around, **told)
 
         sentences = [
             Waiting(task=task.name, state=task.state, why=sentence_of(task)) for task in unfinished[:_EXPLAINED]
         ]
-        return WaitingPage(run=row.id, state=row.state, why=why_run(row, len(unfinished), now), tasks=sentences)
+        says = why_run(row, len(unfinished), now, goes_on=goes_on(tx, row))
+        return WaitingPage(run=row.id, state=row.state, why=says, tasks=sentences)
 
     return await gateway.read(look)
 
@@ -234,14 +245,14 @@ async def cancel(
     reason: Annotated[str, Query(max_length=500, description="Why; the run's tasks show it."), Storable] = "",
 ) -> RunView:
     """Answer once the intent is committed; the run is `cancelling`, and `cancelled` after its workers have stopped."""
-    asked = await _intend(gateway, run, "cancel", reason)
+    asked = await _cancel(gateway, run, reason)
     return await _ended(gateway, asked, wait) if wait else asked
 
 
 @router.post("/runs/{run}/retry", status_code=202, summary="Give a failed or cancelled run another go")
-async def retry(run: TheRun, gateway: TheGateway) -> RunView:
-    """Answer once the intent is committed. Succeeded tasks stay; all others are tried again."""
-    return await _intend(gateway, run, "retry")
+async def retry(run: TheRun, gateway: TheGateway) -> Intervened:
+    """Succeeded tasks stay; all others are tried again."""
+    return await intend(gateway, "retry", InterventionAsked(), {}, lambda tx: _allowing(tx, run, "retry"))
 
 
 @router.post("/runs/cancel", status_code=202, summary="Cancel many runs")
@@ -287,14 +298,20 @@ def _results(runs: Sequence[RunId], tx: Transaction) -> list[RunResult]:
     return list(results_of(tx, runs))
 
 
-async def _intend(gateway: Gateway, prefix: str, what: What, reason: str = "") -> RunView:
+def _allowing(tx: Transaction, prefix: str, what: What) -> RunRow:
+    """Return a run whose state allows this; raises NotFound or Conflict."""
+    run = find_run(tx, prefix)
+    if problem := _problem(run, what):
+        raise Conflict(problem)
+    return run
+
+
+async def _cancel(gateway: Gateway, prefix: str, reason: str) -> RunView:
     now = gateway.clock.now()
 
     def write(tx: Transaction) -> RunRow:
-        run = find_run(tx, prefix)
-        if problem := _problem(run, what):
-            raise Conflict(problem)
-        tx.write(Changes(wanted=[_wish(run, what, now, reason)]))
+        run = _allowing(tx, prefix, "cancel")
+        tx.write(Changes(wanted=[_wish(run, "cancel", now, reason)]))
         return run
 
     run = await gateway.write(write)

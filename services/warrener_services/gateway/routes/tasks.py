@@ -15,8 +15,10 @@ from warrener.states import FINAL, State
 from warrener.store import Transaction
 from warrener.store.evidence import LogPiece
 from warrener.values.bounds import LARGEST
+from warrener_services.gateway.shown.course import around_of, map_before
 from warrener_services.gateway.shown.explanations import why
-from warrener_services.gateway.shown.found import find_task, task_detail
+from warrener_services.gateway.shown.found import find_run, find_task, find_task_alone, last_words, task_detail
+from warrener_services.gateway.shown.limits import limits_of
 from warrener_services.gateway.shown.sections import section_of
 from warrener_services.gateway.shown.worker_states import standing
 from warrener_services.gateway.whole_logs import whole_log
@@ -42,8 +44,8 @@ async def show(
     """Return the task, the attempts behind it, and reports that were not applied."""
 
     def look(tx: Transaction) -> TaskDetail:
-        _, task, needs = find_task(tx, run, name)
-        detail = task_detail(tx, task, needs)
+        _, task = find_task_alone(tx, run, name)
+        detail = task_detail(tx, task)
         return detail if attempt is None else detail.model_copy(update={"section": section_of(tx, task, attempt)})
 
     return await gateway.read(look)
@@ -56,10 +58,15 @@ async def why_of_task(run: TheRun, name: TheTask, gateway: TheGateway) -> Waitin
     heard = gateway.roll.call(now)
 
     def look(tx: Transaction) -> Waiting:
-        row, task, needs = find_task(tx, run, name)
+        its_map = map_before(tx, find_run(tx, run), name)
+        row, task, needs = find_task(tx, run, its_map or name)
         deaths = sum(death.task == task.ref for death in tx.restraints.deaths([task.shard]))
-        workers = standing(heard, tx, now)
-        sentence = why(task, row, needs, tx.tasks.attempts(task.ref), workers, now, deaths=deaths)
+        workers, limits = standing(heard, tx, now), limits_of(tx, [task])
+        says, attempts = last_words(tx, [task]).get(task.n, ""), tx.tasks.attempts(task.ref)
+        around = around_of(tx, row, [task])
+        sentence = why(task, row, needs, attempts, workers, now, deaths=deaths, limits=limits, says=says, around=around)
+        if its_map is not None:
+            return Waiting(task=name, state=State.WAITING, why=f"{its_map} has made no such item yet. {sentence}")
         return Waiting(task=task.name, state=task.state, why=sentence)
 
     return await gateway.read(look)
@@ -81,7 +88,7 @@ async def logs(  # noqa: PLR0917 - FastAPI passes them by name
     """
 
     def look(tx: Transaction) -> LogPage:
-        _, task, _ = find_task(tx, run, name)
+        _, task = find_task_alone(tx, run, name)
         if attempt is not None and attempt > max(task.attempt, 1):
             tried = f"its latest attempt is number {task.attempt}" if task.attempt else "it has not been tried yet"
             raise NotFound(f"{name} of run {run} has no attempt {attempt}: {tried}")

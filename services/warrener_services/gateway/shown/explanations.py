@@ -5,22 +5,24 @@ Pure: the gateway brings the rows and the workers it has heard.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 
-from warrener.client.views.fleet import WorkerView
+from warrener.client.views.fleet import LimitView, WorkerView
 from warrener.kinds import PROGRAMS, Kind
+from warrener.lanes import BOUND, target_of
 from warrener.messages.heartbeats import MISSED_AFTER
 from warrener.rules.ordering import NEVER
 from warrener.runs import RunState, site_name
-from warrener.states import FINAL, State
+from warrener.states import State
 from warrener.store.runs import RunRow
 from warrener.store.tasks import AttemptRow, TaskRow, failed_tries
 from warrener.workflows.fields.policy import policy_of
-from warrener.workflows.packed import asked_of
 
-_NAMED = 5
-"""How many tasks or workers one sentence names."""
+from .course import Around, why_deferred, why_waiting
+from .limits import full
+from .wording import NAMED, clock, listed, short, since, span
+from .worker_states import PAUSED
 
 
 def why(  # noqa: PLR0911, PLR0917 - a sentence for each state
@@ -32,53 +34,61 @@ def why(  # noqa: PLR0911, PLR0917 - a sentence for each state
     now: datetime,
     *,
     deaths: int = 0,
+    limits: Mapping[str, LimitView] | None = None,
+    says: str = "",
+    around: Around | None = None,
 ) -> str:
     """Explain why a task waits, and what would release it.
 
     `upstream` are the tasks that it needs, `attempts` its earlier attempts, `deaths` the number of workers' lives that
-    ended with it.
+    ended with it, `limits` all limits by name, and `says` the last words on its progress: a job that waits at its
+    target says there for what.
     """
-    if run.reopens and task.state is State.WAITING:
-        return f"Its run is about to go on; see `warrener why {run.id}`."
-    if run.paused_at is not None and task.state is State.WAITING and not task.unmet:
-        return f"Its run is paused since {_since(run.paused_at, now)}; `warrener resume {run.id}` lets it go on."
     match task.state:
         case State.WAITING:
-            return _waiting(task, upstream, attempts, now)
+            return why_waiting(task, run, upstream, attempts, around or Around(), now)
         case State.DEFERRED:
-            return _deferred(task)
+            return why_deferred(task, run, around or Around(), now)
         case State.READY:
-            return _ready(task, run, workers, now, deaths)
+            taken = full(limits or {}, task.limits)
+            return _limited(task, taken, now) if taken else _ready(task, run, upstream, workers, now, deaths)
         case State.ORDERED:
             return _ordered(task, workers, now)
         case State.RUNNING:
-            return _running(task, attempts, workers, now)
+            return _running(task, attempts, workers, now) + (f" It says: {says.rstrip('.')}." if says else "")
         case State.UNREACHABLE:
-            return _unreachable(task, now)
+            return _unreachable(task, workers, now)
         case State.CANCELLING:
             return _cancelling(task, now)
         case _:
             return _finished(task, now)
 
 
-def why_run(run: RunRow, open_tasks: int, now: datetime) -> str:
-    """Say why a run waits."""
+def why_run(run: RunRow, open_tasks: int, now: datetime, *, goes_on: bool = False) -> str:
+    """Say why a run waits; `goes_on`: it has ended, but has an intent that lets it go on."""
     if run.state == RunState.ACCEPTED:
-        waited = _span(now - run.accepted_at)
-        if run.tasks:
-            return f"It was accepted {waited} ago and is large: its {run.tasks:,} tasks are being written."
-        return (
-            f"It was accepted {waited} ago and no scheduler has taken it up yet; if that lasts, start one:"
-            " `warrener up`, or on a fleet `warrener serve scheduler`."
-        )
+        return _accepted(run, now)
     if run.reopens:
         return f"It is about to go on. It is large: those of its {run.tasks:,} tasks that run again are being opened."
+    if goes_on:
+        return "It goes on once a scheduler has carried out the stored request; if that lasts, see `warrener doctor`."
     if run.finished_at is not None:
-        return f"It {_ENDS.get(run.state, 'ended')} at {_clock(run.finished_at, now)}; it waits for nothing."
+        rest = f"`warrener status {run.id}` says why" if run.state == RunState.FAILED else "it waits for nothing"
+        return f"It {_ENDS.get(run.state, 'ended')} at {clock(run.finished_at, now)}; {rest}."
     if run.paused_at is not None:
-        return f"It is paused since {_since(run.paused_at, now)}; `warrener resume {run.id}` lets it go on."
+        return f"It is paused since {since(run.paused_at, now)}; `warrener resume {run.id}` lets it go on."
     one = open_tasks == 1
     return f"It waits for {open_tasks} task{'' if one else 's'} that {'is' if one else 'are'} not finished."
+
+
+def _accepted(run: RunRow, now: datetime) -> str:
+    waited = span(now - run.accepted_at)
+    if run.tasks:
+        return f"It was accepted {waited} ago and is large: its {run.tasks:,} tasks are being written."
+    return (
+        f"It was accepted {waited} ago and no scheduler has taken it up yet; if that lasts, start one:"
+        " `warrener up`, or on a fleet `warrener serve scheduler`."
+    )
 
 
 _ENDS: dict[str, str] = {
@@ -88,65 +98,27 @@ _ENDS: dict[str, str] = {
 }
 
 
-# ── waiting ─────────────────────────────────────────────────────────────────────────────────────────────────────
-
-
-def _waiting(task: TaskRow, upstream: Sequence[TaskRow], attempts: Sequence[AttemptRow], now: datetime) -> str:
-    missing = [row for row in upstream if row.state not in FINAL]
-    if missing and task.unmet:
-        return f"It waits for {_list([_standing(row) for row in missing])} to end."
-    if task.due_at is not None and task.tries:
-        tries = policy_of(task.policy).retry.count + 1
-        return (
-            f"It waits until {_clock(task.due_at, now)} for try {task.tries + 1} of {tries}{_because(task, attempts)}."
-        )
-    if task.due_at is not None:
-        return f"It waits until {_clock(task.due_at, now)}."
-    return "Everything that it needs has ended; its scheduler makes it ready as soon as it looks."
-
-
-def _deferred(task: TaskRow) -> str:
-    if task.kind == Kind.WORKFLOW:
-        run = (task.message or "").removeprefix("run ")
-        return f"Run {run} works for it; see `warrener why {run}`."
-    if task.kind == Kind.APPROVE:
-        asked = " ".join(f"-a {name}=…" for name in asked_of(task.section))
-        return f"It waits until a person answers it: `warrener approve {task.run}/{task.name} {asked}`."
-    if policy_of(task.policy).approve is not None and task.message:
-        return f"It waits until a person approves it: `warrener approve {task.run}/{task.name}`."
-    return "Its items work for it; it ends with the last of them."
-
-
-def _standing(row: TaskRow) -> str:
-    return f"{row.name} ({row.state})"
-
-
-def _because(task: TaskRow, attempts: Sequence[AttemptRow]) -> str:
-    failed = next((one for one in reversed(attempts) if one.cause is not None), None)
-    cause = failed.cause if failed else task.cause
-    code = failed.exit_code if failed else task.exit_code
-    message = (failed.message if failed else task.message) or ""
-    if code is not None and code != 0:
-        return f", because the last one ended with exit code {code}"
-    if message:
-        return f", because the last one failed: {_short(message)}"
-    return f", because the last one failed ({cause})" if cause else ""
-
-
 # ── ready ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _ready(task: TaskRow, run: RunRow, workers: Sequence[WorkerView], now: datetime, deaths: int) -> str:
+def _ready(  # noqa: PLR0917 - those of `why`
+    task: TaskRow, run: RunRow, upstream: Sequence[TaskRow], workers: Sequence[WorkerView], now: datetime, deaths: int
+) -> str:
     able = [worker for worker in workers if _serves(worker, task.lane)]
     alive = [worker for worker in able if worker.state == "up"]
+    paused = next((worker.note for worker in able if worker.note.startswith(PAUSED)), None)
+    if paused is not None:
+        resume = f"`warrener targets resume {target_of(task.lane)}` lets it go on"
+        return f"It is ready, but {paused}; {resume}{_grace(task, now)}."
     if not alive:
-        return f"It is ready, but {_nobody(task, able)}: {_start(task)}{_grace(task, now)}."
+        unheard = " If one runs, its log says why it is not heard." if task.kind == Kind.JOB and not able else ""
+        return f"It is ready, but {_nobody(task, able)}: {_start(task)}{_grace(task, now)}.{unheard}"
     if run.site is not None and task.kind != Kind.CALL:
         there = [worker for worker in alive if worker.site == site_name(run.site)]
         if not there:
             return (
                 f"It is ready, but no worker of {_lane(task)} is alive at site {site_name(run.site)}, where its run"
-                f" works: {_start(task)} there{_grace(task, now)}."
+                f" works: {_start(task)} there{_grace(task, now)}.{_make_again(run, upstream)}"
             )
         alive = there
     if deaths > 1 and task.weight <= max(worker.free for worker in alive):
@@ -155,6 +127,21 @@ def _ready(task: TaskRow, run: RunRow, workers: Sequence[WorkerView], now: datet
             f" one such task at a time; {_turn(task)}."
         )
     return f"It is ready{_since_ready(task, now)}, but {_crowded(task, alive)}{_grace(task, now)}."
+
+
+def _limited(task: TaskRow, says: str, now: datetime) -> str:
+    return f"It is ready{_since_ready(task, now)}, but {says}{_grace(task, now)}."
+
+
+def _make_again(run: RunRow, upstream: Sequence[TaskRow]) -> str:
+    """Say how to go on if a site never comes back, with the tasks whose files are there."""
+    made = [row.name for row in upstream if row.lane in BOUND and row.state is State.SUCCEEDED]
+    if not made:
+        return ""
+    again = " ".join(f"--from {name}" for name in made[:NAMED])
+    return (
+        f" The files of {listed(made)} are there; if they are lost, `warrener rerun {run.id} {again}` makes them anew."
+    )
 
 
 def _crowded(task: TaskRow, alive: Sequence[WorkerView]) -> str:
@@ -173,7 +160,7 @@ def _crowded(task: TaskRow, alive: Sequence[WorkerView]) -> str:
         )
     held_back = [worker for worker in alive if worker.note]
     if not free and held_back:
-        names = _list([f"{worker.name} has {worker.note}" for worker in held_back])
+        names = listed([f"{worker.name} has {worker.note}" for worker in held_back])
         return f"no slot of {_lane(task)} may be filled now ({names}); it starts when that is over or others are free"
     if not free:
         taken = "the only slot" if slots == 1 else f"all {slots} slots"
@@ -192,23 +179,25 @@ def _turn(task: TaskRow) -> str:
 
 
 def _roughly(seconds: float) -> str:
-    return _span(timedelta(seconds=seconds)) if seconds >= 10 else f"{seconds:.2g} s"  # noqa: PLR2004 - two digits
+    return span(timedelta(seconds=seconds)) if seconds >= 10 else f"{seconds:.2g} s"  # noqa: PLR2004 - two digits
 
 
 def _serves(worker: WorkerView, lane: str) -> bool:
     kind, _, app = lane.partition(".")
-    return worker.kind == kind and (not app or app in worker.apps)
+    return worker.kind == kind and (app in worker.apps if app else not worker.apps)
 
 
 def _lane(task: TaskRow) -> str:
     _, _, app = task.lane.partition(".")
+    if app and task.kind == Kind.JOB:
+        return f"target {app}"
     return f"app {app}" if app else f"kind {task.kind}"
 
 
 def _nobody(task: TaskRow, able: Sequence[WorkerView]) -> str:
     if not able:
         return f"no worker of {_lane(task)} is alive"
-    names = _list([f"{worker.name} is {_stands(worker)}" for worker in able])
+    names = listed([f"{worker.name} is {_stands(worker)}" for worker in able])
     return f"no worker of {_lane(task)} takes orders ({names})"
 
 
@@ -220,20 +209,22 @@ def _stands(worker: WorkerView) -> str:
 
 def _start(task: TaskRow) -> str:
     _, _, app = task.lane.partition(".")
+    if app and task.kind == Kind.JOB:
+        return f"start `warrener serve {PROGRAMS[task.kind]}`, or `warrener up`, with WARRENER_TARGET={app}"
     if app:
         return f"start the program that has `Worker({app!r})`, or `warrener up --app` with its module"
     return f"start one with `warrener serve {PROGRAMS[task.kind]}`"
 
 
 def _since_ready(task: TaskRow, now: datetime) -> str:
-    return f" since {_clock(task.ready_at, now)}" if task.ready_at else ""
+    return f" since {clock(task.ready_at, now)}" if task.ready_at else ""
 
 
 def _grace(task: TaskRow, now: datetime) -> str:
     grace_s = policy_of(task.policy).grace_s
     if grace_s is None or task.ready_at is None or task.attempt:
         return ""
-    return f" (it expires at {_clock(task.ready_at + timedelta(seconds=grace_s), now)})"
+    return f" (it expires at {clock(task.ready_at + timedelta(seconds=grace_s), now)})"
 
 
 # ── in flight ───────────────────────────────────────────────────────────────────────────────────────────────────
@@ -244,19 +235,19 @@ def _ordered(task: TaskRow, workers: Sequence[WorkerView], now: datetime) -> str
     if alone is not None and alone.free < task.weight <= alone.slots:
         many = "a free slot" if task.weight == 1 else f"{task.weight} free slots at once"
         return (
-            f"It needs {many}; {alone.name} is being kept free for it since {_since(task.ordered_at, now)}, and has"
+            f"It needs {many}; {alone.name} is being kept free for it since {since(task.ordered_at, now)}, and has"
             f" {alone.free} free."
         )
     to = f"to {task.worker} " if task.worker else ""
-    anew = f"; if no worker starts it by {_clock(task.due_at, now)}, it is ordered again" if task.due_at else ""
-    return f"It was ordered {to}at {_since(task.ordered_at, now)} and waits for a worker to start it{anew}."
+    anew = f"; if no worker starts it by {clock(task.due_at, now)}, it is ordered again" if task.due_at else ""
+    return f"It was ordered {to}at {since(task.ordered_at, now)} and waits for a worker to start it{anew}."
 
 
 def _running(task: TaskRow, attempts: Sequence[AttemptRow], workers: Sequence[WorkerView], now: datetime) -> str:
     holder = next((worker for worker in workers if worker.name == task.worker), None)
     if holder is not None and (holder.state == "gone" or now - holder.heard_at > MISSED_AFTER):
-        return _unreachable(task, now)
-    return f"It runs on {task.worker} since {_since(task.started_at, now)}{_limit(task, attempts)}."
+        return _unreachable(task, workers, now)
+    return f"It runs on {task.worker} since {since(task.started_at, now)}{_limit(task, attempts)}."
 
 
 def _limit(task: TaskRow, attempts: Sequence[AttemptRow]) -> str:
@@ -264,24 +255,31 @@ def _limit(task: TaskRow, attempts: Sequence[AttemptRow]) -> str:
     if policy.timeout_s is None:
         return ""
     timeout_s = policy.retry.amount("timeout", policy.timeout_s, failed_tries(task, attempts)) or policy.timeout_s
-    return f"; it may run for {_span(timedelta(seconds=timeout_s))}"
+    return f"; it may run for {span(timedelta(seconds=timeout_s))}"
 
 
-def _unreachable(task: TaskRow, now: datetime) -> str:
+def _unreachable(task: TaskRow, workers: Sequence[WorkerView], now: datetime) -> str:
     policy = policy_of(task.policy)
+    if policy.on_lost == "retry" and policy.outlives:
+        heard_at = next((worker.heard_at for worker in workers if worker.name == task.worker), None)
+        silence = f" since {since(heard_at, now)}" if heard_at else ""
+        return (
+            f"Its job goes on at its target, and nobody has looked after it{silence}. Start its worker {task.worker},"
+            " there or on another host, or cancel the run to give it up."
+        )
     if policy.on_lost == "hold":
         return (
             f"Its worker {task.worker} does not answer, and `on_lost: hold` keeps it there: it goes on when the"
             " worker comes back; cancel the run to give it up."
         )
     then = "it fails" if policy.on_lost == "fail" else "it is placed anew"
-    when = f"at {_clock(task.due_at, now)}" if task.due_at else "when its lease has run out"
+    when = f"at {clock(task.due_at, now)}" if task.due_at else "when its lease has run out"
     return f"Its worker {task.worker} does not answer; unless it comes back, {then} {when}."
 
 
 def _cancelling(task: TaskRow, now: datetime) -> str:
     who = task.worker or "its worker"
-    latest = f", at {_clock(task.due_at, now)} at the latest" if task.due_at else ""
+    latest = f", at {clock(task.due_at, now)} at the latest" if task.due_at else ""
     return f"It is wanted gone and waits for {who} to stop it{latest}."
 
 
@@ -289,10 +287,10 @@ def _cancelling(task: TaskRow, now: datetime) -> str:
 
 
 def _finished(task: TaskRow, now: datetime) -> str:
-    at = f" at {_clock(task.finished_at, now)}" if task.finished_at else ""
+    at = f" at {clock(task.finished_at, now)}" if task.finished_at else ""
     match task.state:
         case State.SUCCEEDED:
-            parts = f" ({_short(task.message)})" if task.message else ""
+            parts = f" ({short(task.message)})" if task.message else ""
             return f"It succeeded{at}{parts}; it waits for nothing."
         case State.FAILED:
             return f"It failed{at}{_reason(task)}; `warrener retry {task.run}` gives it another go."
@@ -311,46 +309,7 @@ def _finished(task: TaskRow, now: datetime) -> str:
 
 def _reason(task: TaskRow) -> str:
     if task.message:
-        return f": {_short(task.message)}"
+        return f": {short(task.message)}"
     if task.exit_code is not None:
         return f" with exit code {task.exit_code}"
     return f" ({task.cause})" if task.cause else ""
-
-
-# ── words ───────────────────────────────────────────────────────────────────────────────────────────────────────
-
-
-def _list(items: Sequence[str]) -> str:
-    shown = list(items[:_NAMED])
-    if len(items) > _NAMED:
-        shown.append(f"{len(items) - _NAMED} more")
-    return shown[0] if len(shown) == 1 else f"{', '.join(shown[:-1])} and {shown[-1]}"
-
-
-def _short(text: str) -> str:
-    line = ": ".join(" ".join(part.split()) for part in text.splitlines() if part.strip()).rstrip(".")
-    return line if len(line) <= 200 else f"{line[:199]}…"  # noqa: PLR2004 - one sentence on a screen
-
-
-def _since(moment: datetime | None, now: datetime) -> str:
-    if moment is None:
-        return "an unknown time"
-    return f"{_clock(moment, now)} ({_span(now - moment)} ago)"
-
-
-def _clock(moment: datetime, now: datetime) -> str:
-    """Write a moment in the time zone of `now`, with its day if that is another one."""
-    local = moment.astimezone(now.tzinfo)
-    zone = f" {local.tzname()}" if local.tzname() else ""
-    day = "" if local.date() == now.date() else f"{local:%Y-%m-%d} "
-    return f"{day}{local:%H:%M:%S}{zone}"
-
-
-def _span(length: timedelta) -> str:
-    seconds = max(0, round(length.total_seconds()))
-    minutes, hours, days = seconds // 60, seconds // 3600, seconds // 86_400
-    if seconds < 120:  # noqa: PLR2004 - up to two of a unit are told in the smaller one
-        return f"{seconds} s"
-    if minutes < 120:  # noqa: PLR2004
-        return f"{minutes} min"
-    return f"{hours} h" if hours < 48 else f"{days} days"  # noqa: PLR2004

@@ -21,11 +21,11 @@ from warrener.client.views.tasks import AttemptView, ItemsView, StrayView, TaskD
 from warrener.errors import Conflict, NotFound
 from warrener.ids import AttemptRef, TaskRef
 from warrener.messages.usage import read_progress, read_used
-from warrener.runs import site_name
+from warrener.runs import FINAL, site_name
 from warrener.states import HELD, State
 from warrener.store import Transaction
 from warrener.store.evidence import ParkedMessage
-from warrener.store.intents import Intervention
+from warrener.store.intents import REOPENING, TICKET, Intervention
 from warrener.store.runs import RunRow
 from warrener.store.tasks import AttemptRow, TaskRow, UsageRow
 from warrener.values.json_text import Json
@@ -66,8 +66,8 @@ def find_run(tx: Transaction, prefix: str) -> RunRow:
     return found[0]
 
 
-def find_task(tx: Transaction, prefix: str, name: str) -> tuple[RunRow, TaskRow, Sequence[TaskRow]]:
-    """Find a task by run and name; return the run, the task, and what it needs. Raises NotFound or Conflict."""
+def find_task_alone(tx: Transaction, prefix: str, name: str) -> tuple[RunRow, TaskRow]:
+    """Find a task by run and name; return the run and the task. Raises NotFound or Conflict."""
     run = find_run(tx, prefix)
     if not run.tasks:
         raise NotFound(f"run {run.id} is {run.state} and has no tasks yet: no scheduler has taken it up")
@@ -76,6 +76,12 @@ def find_task(tx: Transaction, prefix: str, name: str) -> tuple[RunRow, TaskRow,
     if task is None:
         near = meant(name, (row.name for row in tx.tasks.first_of_run(run.id, _NEAR)))
         raise NotFound(f"run {run.id} of {run.workflow} has no task {name[:80]!r}{near}")
+    return run, task
+
+
+def find_task(tx: Transaction, prefix: str, name: str) -> tuple[RunRow, TaskRow, Sequence[TaskRow]]:
+    """Find a task with its run and the tasks that it needs, which may be all others. Raises NotFound or Conflict."""
+    run, task = find_task_alone(tx, prefix, name)
     needs = tx.tasks.load([TaskRef(run.id, need) for need, _ in tx.tasks.needs_of(task.ref)])
     return run, task, sorted(needs.values(), key=attrgetter("n"))
 
@@ -101,10 +107,15 @@ def _json(text: str | None) -> Json:
         return {"damaged": text[:1_000]}
 
 
-def run_view(run: RunRow) -> RunView:
+def goes_on(tx: Transaction, run: RunRow) -> bool:
+    """Tell whether a run has ended, but has an intent that lets it go on: clients must wait for its next end."""
+    return run.state in FINAL and any(one.what in REOPENING for one in tx.intents.of_run(run.id))
+
+
+def run_view(run: RunRow, *, goes_on: bool = False) -> RunView:
     """Show a run as lists have it."""
     fields = {name: getattr(run, name) for name in _RUN_FIELDS}
-    return RunView(task_count=run.tasks, **{**fields, "site": site_name(run.site) or None})
+    return RunView(task_count=run.tasks, goes_on=goes_on, **{**fields, "site": site_name(run.site) or None})
 
 
 def run_detail(tx: Transaction, run: RunRow, most: int | None = None) -> RunDetail:
@@ -115,19 +126,22 @@ def run_detail(tx: Transaction, run: RunRow, most: int | None = None) -> RunDeta
         rows = tx.tasks.of_run(run.id, folded=True)
     else:
         rows = tx.tasks.first_of_run(run.id, most)
+        if len(rows) < most:  # these are all: the run counts replaced items, too
+            rows = sorted(rows, key=attrgetter("n"))
     is_whole = len(rows) == run.tasks
     counts = dict(Counter(row.state.value for row in rows)) if is_whole else tx.tasks.counts_of_run(run.id)
-    shown_first = sum(row.parent is None for row in rows)
+    is_cut = len(rows) == most
+    shown_first = sum(row.parent not in maps for row in rows)  # the reader of a map is none of its items
     marks = tx.runs.marks(run.id)
     whole = RunDetail(
-        **run_view(run).model_dump(),
+        **run_view(run, goes_on=goes_on(tx, run)).model_dump(),
         params=_json(run.params),
         tags=[mark.text for mark in marks if mark.n],
         note="".join(mark.text for mark in marks if not mark.n),
         counts=counts,
-        tasks=_task_views(tx, rows, maps),
+        tasks=task_views(tx, rows, maps),
         interventions=shown(tx.intents.interventions(run.id), _intervention),
-        left_out=sum(counts.values()) - folded - shown_first,
+        left_out=sum(counts.values()) - folded - shown_first if is_cut else 0,
     )
     # Due times move with every lease, which is no news.
     news = whole.model_dump_json(exclude={"tasks": {"__all__": {"due_at"}}})
@@ -136,10 +150,12 @@ def run_detail(tx: Transaction, run: RunRow, most: int | None = None) -> RunDeta
 
 def _intervention(one: Intervention) -> InterventionView:
     kept = {name: getattr(one, name) for name in ("what", "at", "who", "reason", "problem")}
-    return InterventionView(detail=_json(one.detail) or {}, **kept)
+    detail = _json(one.detail) or {}
+    ticket = detail.pop(TICKET, None) if isinstance(detail, dict) else None
+    return InterventionView(detail=detail, ticket=ticket, **kept)
 
 
-def _task_views(
+def task_views(
     tx: Transaction, rows: Sequence[TaskRow], maps: Mapping[int, tuple[int, dict[str, int]]]
 ) -> list[TaskView]:
     """Show tasks as runs have them; the running ones say how far they are."""
@@ -148,6 +164,18 @@ def _task_views(
         for one in tx.tasks.usage([row.ref for row in rows if row.state in HELD])
     }
     return shown(rows, lambda row: task_view(row, maps.get(row.n), said.get(row.attempt_ref)))
+
+
+def last_words(tx: Transaction, rows: Sequence[TaskRow]) -> Mapping[int, str]:
+    """Return what running tasks of a run said last on their progress, by their numbers."""
+    attempts = {row.attempt_ref for row in rows if row.state in HELD}
+    return {
+        one.n: progress.words
+        for one in tx.tasks.usage([row.ref for row in rows if row.state in HELD])
+        if AttemptRef(one.run, one.n, one.attempt) in attempts
+        and (progress := read_progress(one.progress)) is not None
+        and progress.words
+    }
 
 
 def task_view(row: TaskRow, items: tuple[int, dict[str, int]] | None = None, usage: UsageRow | None = None) -> TaskView:
@@ -159,10 +187,10 @@ def task_view(row: TaskRow, items: tuple[int, dict[str, int]] | None = None, usa
     )
 
 
-def task_detail(tx: Transaction, row: TaskRow, needs: Sequence[TaskRow]) -> TaskDetail:
+def task_detail(tx: Transaction, row: TaskRow) -> TaskDetail:
     """Show a task in full, with the attempts behind it, and the reports that were not applied."""
     attempts, strays = tx.tasks.attempts(row.ref), tx.evidence.strays(row.ref)
-    items = tx.maps.progress(row.run).get(row.n)
+    items = tx.maps.progress(row.run, row.n).get(row.n)
     usage = {one.attempt: one for one in tx.tasks.usage([row.ref])}
     latest = usage.get(row.attempt)
     length = _items_length(tx, row) if items else 0
@@ -171,7 +199,7 @@ def task_detail(tx: Transaction, row: TaskRow, needs: Sequence[TaskRow]) -> Task
         **task_view(row, items, latest).model_dump(),
         used=None if latest is None else read_used(latest.used),
         run=row.run,
-        needs=[need.name for need in needs],
+        needs=list(tx.tasks.names_needed(row.ref)),
         output=output,
         output_length=length if length > _SHOWN_OUTPUT else None,
         attempts=shown(attempts, lambda one: _attempt_view(one, usage.get(one.attempt))),

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from warrener.client.views.fleet import MemberView, TagView, WorkerView
 from warrener.messages.heartbeats import HEARD_FOR, Attributes, Heartbeat
 from warrener.messages.hints import Members, MemberSeen
-from warrener.rules import tags
+from warrener.rules.fleet import tags
 
 FORGOTTEN_AFTER = timedelta(hours=1)
 FAILED_FORGOTTEN_AFTER = timedelta(hours=24)
@@ -168,6 +168,7 @@ class Roll:
             tag=None if told is None else TagView(state=told.state, free=told.free, slots=told.slots, load=told.load),
             digest=beat.digest,
             attributes=self._attributes.get(beat.worker),
+            beside=beat.beside,
         )
 
 

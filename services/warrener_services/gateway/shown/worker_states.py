@@ -6,9 +6,14 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 
 from warrener.client.views.fleet import DrainView, WorkerView
-from warrener.rules.penalties import QUARANTINE_FROM, Penalty, slots_left
+from warrener.kinds import Kind
+from warrener.lanes import HERE
+from warrener.rules.fleet.penalties import QUARANTINE_FROM, Penalty, slots_left
 from warrener.store import Transaction
 from warrener.store.restraints import Drain
+
+PAUSED = "its target was paused"
+_DRAINED = {"worker": "drained", "host": "its host was drained", "target": PAUSED}
 
 
 def standing(workers: Sequence[WorkerView], tx: Transaction, now: datetime) -> list[WorkerView]:
@@ -27,10 +32,12 @@ def _judged(
     worker: WorkerView, drains: Mapping[tuple[str, str], Drain], penalties: Mapping[str, Penalty], now: datetime
 ) -> WorkerView:
     drain = drains.get(("worker", worker.name)) or drains.get(("host", worker.host))
+    if drain is None and worker.kind == Kind.JOB:
+        drain = next((drains[one] for app in worker.apps or [HERE] if (one := ("target", app)) in drains), None)
     if drain is not None:
         ended = worker.limit == 0 and not worker.attempts
         state = ("drained" if ended else "draining") if worker.state in ("up", "draining") else worker.state
-        whole = "its host was drained" if drain.what == "host" else "drained"
+        whole = _DRAINED[drain.what]
         why = f": {drain.reason}" if drain.reason else ""
         return worker.model_copy(update={"state": state, "note": f"{whole} by {drain.by}{why}"})
     penalty = penalties.get(worker.host)

@@ -19,11 +19,14 @@ from warrener.messages.submissions import RunRequest
 from warrener.store.intents import Wish
 from warrener.store.runs import DefinitionRow, Mark, RunRow, marks_of
 from warrener.values.json_text import compact
-from warrener.values.problems import ENOUGH
+from warrener.values.problems import ENOUGH, sentences
 from warrener.workflows.definition import Definition
+from warrener.workflows.mending.rescue import Rescued, rescued, still_done
+from warrener.workflows.planning import Plan
 from warrener.workflows.reading.yaml import read_workflow
-from warrener.workflows.rescue import still_done
 from warrener.workflows.submission import Planner, definition_row, make_run
+from warrener.workflows.targets_file.described import NOTHING, Described
+from warrener.workflows.targets_file.fitting import fitted, wrong_within
 from warrener_services.gateway.door.unreadable import NoJson, Unreadable
 
 _rng = SystemRandom()
@@ -38,13 +41,17 @@ class Checked:
     marks: Sequence[Mark] = ()
     wishes: Sequence[Wish] = ()
     """The wishes of the submission for its runs, such as a pause."""
+    limits: frozenset[str] = frozenset()
+    """The limits that its tasks name."""
+    misfits: Sequence[str] = ()
+    """Why new runs are refused: their targets do not take them. Runs that are there already were planned before."""
 
 
 Refusal = tuple[type[InvalidWorkflow | Unreadable], Sequence[str]]
 """The parts of an error, because such errors do not travel between processes."""
 
 
-def check(body: bytes, now: datetime, shards: int, project: str) -> Checked:
+def check(body: bytes, now: datetime, shards: int, project: str, described: Described = NOTHING) -> Checked:
     """Check a submission to a project; raises InvalidWorkflow with every problem, and Unreadable."""
     if not body:
         raise NoJson(["the body is missing; send JSON"])
@@ -59,17 +66,24 @@ def check(body: bytes, now: datetime, shards: int, project: str) -> Checked:
     marks: list[Mark] = []
     wishes: list[Wish] = []
     problems: list[str] = []
+    misfits = sentences(wrong_within(definition, described))
     for n, one in enumerate(wanted):
-        request = RunRequest.model_construct(
-            key=one.key or new_token(_rng), params=one.params, priority=one.priority, logical_time=one.logical_time
-        )
+        request = RunRequest.model_construct(  # with every field: it would take long to find a default
+            key=one.key or new_token(_rng), params=one.params, priority=one.priority, logical_time=one.logical_time,
+            tags=one.tags, note=one.note,
+        )  # fmt: skip
         row = make_run(asked.owner, definition, request, now=now, shards=shards, rng=_rng, project=project)
         place = "" if asked.runs is None else f"runs[{n}]: "
         try:
-            plan = planner.plan(row, one.params)
-            if one.rescue is not None:  # nothing begins before it is known what is done
-                row.paused_at = now
-                wishes.append(Wish(row.id, "rescue", now, None, compact({"done": still_done(plan, one.rescue)})))
+            if one.rescue is None:
+                plan = planner.plan(row, one.params)
+            else:
+                definition, plan, done = _rescued(definition, planner, row, one, alone=len(wanted) == 1)
+                row.digest, row.closing = definition.digest, definition.closing
+                row.paused_at = now  # nothing begins before it is known what is done
+                wishes.append(Wish(row.id, "rescue", now, None, compact({"done": done})))
+            if len(misfits) <= ENOUGH:
+                misfits += [place + misfit for misfit in _misfits(plan, described)]
         except InvalidWorkflow as error:
             problems += [place + problem for problem in error.problems]
             if len(problems) > ENOUGH:
@@ -77,8 +91,25 @@ def check(body: bytes, now: datetime, shards: int, project: str) -> Checked:
         rows.append(row)
         marks += marks_of(row.id, one.tags, one.note)
     if problems:
-        raise InvalidWorkflow(problems)
-    return Checked(definition_row(definition, now), rows, marks, wishes)
+        raise InvalidWorkflow(problems + misfits)
+    return Checked(definition_row(definition, now), rows, marks, wishes, definition.limits, misfits)
+
+
+def _rescued(definition: Definition, planner: Planner, row: RunRow, asked: RunAsked, *, alone: bool) -> Rescued:
+    """Plan a run with a rescue file. The runs of a submission share a definition, so it grows for a single one only."""
+    assert asked.rescue is not None
+    if alone:
+        return rescued(definition, asked.rescue, lambda grown: Planner(grown).plan(row, asked.params))
+    plan = planner.plan(row, asked.params)
+    return Rescued(definition, plan, still_done(plan, asked.rescue))
+
+
+def _misfits(plan: Plan, described: Described) -> Sequence[str]:
+    try:
+        fitted(plan, described)
+    except InvalidWorkflow as error:
+        return error.problems
+    return ()
 
 
 def _definition(workflow: dict[str, object] | str) -> Definition:
@@ -100,7 +131,8 @@ def main() -> None:
     moment, shards, project = sys.argv[1:]
     found: Checked | Refusal
     try:
-        found = check(sys.stdin.buffer.read(), datetime.fromisoformat(moment), int(shards), project)
+        body, described = pickle.load(sys.stdin.buffer)  # noqa: S301 - the gateway has written it
+        found = check(body, datetime.fromisoformat(moment), int(shards), project, described)
     except (InvalidWorkflow, Unreadable) as error:
         found = type(error), error.problems
     pickle.dump(found, sys.stdout.buffer)

@@ -1,0 +1,224 @@
+"""Explanations for tasks that the course of their run holds up: needs, bounds, times, people, items.
+
+`around_of` reads the rows; the sentences are pure.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+
+from warrener.errors import Cause
+from warrener.ids import TaskRef
+from warrener.kinds import Kind
+from warrener.rules.joins import Join
+from warrener.states import FINAL, Move, State
+from warrener.store import Transaction
+from warrener.store.maps import MapRow
+from warrener.store.runs import RunRow
+from warrener.store.tasks import AttemptRow, TaskRow
+from warrener.values.json_text import Json
+from warrener.workflows.fields.policy import is_said, policy_of
+from warrener.workflows.packed import asked_of
+from warrener.workflows.throttles import Throttle, is_going
+
+from .wording import clock, listed, short, since, span
+
+_MOST_BEGUN = 10_000
+"""How many tasks are read to tell which group is full."""
+
+
+@dataclass(frozen=True, slots=True)
+class Around:
+    """The state of a run around some of its tasks: its full groups, each with the tasks that fill it, and maps."""
+
+    full: Mapping[str, Sequence[TaskRow]] = field(default_factory=dict)
+    maps: Mapping[TaskRef, MapRow] = field(default_factory=dict)
+
+
+def around_of(tx: Transaction, run: RunRow, tasks: Sequence[TaskRow]) -> Around:
+    """Read the rows that explain these tasks. Groups are counted by the scheduler's own throttle."""
+    going = [*filter(is_going, tx.tasks.begun_of_run(run.id, _MOST_BEGUN))] if run.groups else []
+    full: dict[str, list[TaskRow]] = {group: [] for group in Throttle.of(_bounds(run), going).full}
+    for row in going:
+        for group in full.keys() & policy_of(row.policy).groups:
+            full[group].append(row)
+    return Around(full, tx.maps.load([task.ref for task in tasks if task.state is State.DEFERRED]))
+
+
+def map_before(tx: Transaction, run: RunRow, name: str) -> str | None:
+    """Return the name of the map that may yet make an item of this name; None if there is no such map."""
+    of, bracket, _ = name.partition("[")
+    numbers = tx.tasks.numbers_by_name(run.id, [name, of]) if bracket and name.endswith("]") else {}
+    if name in numbers or of not in numbers:
+        return None
+    ref = TaskRef(run.id, numbers[of])
+    task, items = tx.tasks.load([ref]).get(ref), tx.maps.load([ref]).get(ref)
+    if task is None or task.state in FINAL or not _for_each(task):
+        return None
+    return None if items is not None and items.is_open and items.made >= items.size > 0 else of
+
+
+# ── waiting ─────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def why_waiting(  # noqa: PLR0917 - those of `why`
+    task: TaskRow, run: RunRow, upstream: Sequence[TaskRow], attempts: Sequence[AttemptRow], around: Around,
+    now: datetime,
+) -> str:  # fmt: skip
+    """Explain a waiting task by the first check that stops it."""
+    if run.reopens:
+        return f"Its run is about to go on; see `warrener why {run.id}`."
+    if task.unmet:
+        says = _closing(task, run) or _needing(task, upstream)
+    else:
+        says = _paused(run, now) or _timed(task, attempts, now) or _held(task, run, around)
+    return says or "Everything that it needs has ended; its scheduler makes it ready as soon as it looks."
+
+
+def _closing(task: TaskRow, run: RunRow) -> str:
+    if run.closing is None or not is_said(task.policy, "closes"):
+        return ""
+    left = run.unfinished - run.closing
+    others = f"waits for the end of the run's work: {left:,} {'task is' if left == 1 else 'tasks are'} not finished"
+    if is_said(task.policy, "undoes"):
+        return f"It undoes another task if the run fails, and {others}."
+    return f"It belongs to `finally`, and {others}."
+
+
+def _needing(task: TaskRow, upstream: Sequence[TaskRow]) -> str:
+    followed = _for_each(task).get("of")
+    unfinished = [row for row in upstream if row.state not in FINAL]
+    missing = [row for row in unfinished if row.n != followed]
+    if not missing:
+        return f"It follows {_standing(unfinished)} item by item, and waits for the first item." if unfinished else ""
+    policy = policy_of(task.policy)
+    if policy.cleans:
+        return f"It cleans up after another task, and waits for {_standing(missing)} to end."
+    if policy.join is Join.ANY and len(missing) > 1:
+        return f"It waits for one of {_standing(missing)} to end as it needs (`join: any`)."
+    return f"It waits for {_standing(missing)} to end."
+
+
+def _paused(run: RunRow, now: datetime) -> str:
+    if run.paused_at is None:
+        return ""
+    return f"Its run is paused since {since(run.paused_at, now)}; `warrener resume {run.id}` lets it go on."
+
+
+def _timed(task: TaskRow, attempts: Sequence[AttemptRow], now: datetime) -> str:
+    if task.due_at is None:
+        return ""
+    policy, until = policy_of(task.policy), f"It waits until {clock(task.due_at, now)}"
+    if attempts and attempts[-1].ended == Move.REPEAT:
+        if not policy.repeats or (policy.continue_exit and attempts[-1].exit_code == policy.continue_exit):
+            return f"{until} to go on from the state that it has saved."
+        packed = json.loads(task.section)
+        return f"{until} for iteration {packed['item']['iteration']:,} of at most {packed['repeat']['max']:,}."
+    if task.tries:
+        return f"{until} for try {task.tries + 1} of {policy.retry.count + 1}{_because(task, attempts)}."
+    if policy.delay_s and task.ready_at is not None and not task.attempt:
+        return f"{until}, the end of its delay of {span(timedelta(seconds=policy.delay_s))}."
+    return f"{until}." if task.due_at > now else ""
+
+
+def _because(task: TaskRow, attempts: Sequence[AttemptRow]) -> str:
+    failed = next((one for one in reversed(attempts) if one.cause is not None), None)
+    cause = failed.cause if failed else task.cause
+    code = failed.exit_code if failed else task.exit_code
+    message = (failed.message if failed else task.message) or ""
+    if code is not None and code != 0:
+        return f", because the last one ended with exit code {code}"
+    if message:
+        return f", because the last one failed: {short(message)}"
+    return f", because the last one failed ({cause})" if cause else ""
+
+
+def _held(task: TaskRow, run: RunRow, around: Around) -> str:
+    if task.due_at is not None or not is_said(task.policy, "groups"):
+        return ""
+    full = _full(task, run, around) or "its run or its group bounds how many tasks go on at once"
+    return f"It waits for room: {full}."
+
+
+def _full(task: TaskRow, run: RunRow, around: Around) -> str:
+    """Name a bound of a task that is reached, that of its group first, with the tasks that have to make room."""
+    group = max((one for one in policy_of(task.policy).groups if around.full.get(one)), default=None)
+    if group is None:
+        return ""
+    most = _bounds(run)[group]
+    bound = f"its group {short(group)} has `max: {most}`" if group else f"its run has `max_parallel: {most}`"
+    return f"{bound}, taken by {_standing(around.full[group])}"
+
+
+# ── deferred ────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def why_deferred(task: TaskRow, run: RunRow, around: Around, now: datetime) -> str:
+    """Explain a task that waits for its items, for a run of its own, or for a person."""
+    policy, message = policy_of(task.policy), task.message or ""
+    if task.cause == Cause.CANCELLED and _for_each(task):
+        return "It is wanted gone and waits for its items to stop."
+    if task.kind == Kind.WORKFLOW and message.startswith("run "):
+        child = message.removeprefix("run ")
+        return f"Run {child} works for it; see `warrener why {child}`."
+    command = f"warrener approve {task.run}/{task.name}"
+    if task.kind == Kind.APPROVE:
+        asked = "".join(f" -a {name}=…" for name in asked_of(task.section))
+        return f"It waits until a person answers it: `{command}{asked}`{_unanswered(task, now)}."
+    if policy.approve is not None and message:
+        return f"It waits until a person approves it: `{command}`{_unanswered(task, now)}."
+    return _of_map(task, run, around, now)
+
+
+def _of_map(task: TaskRow, run: RunRow, around: Around, now: datetime) -> str:
+    items = around.maps.get(task.ref)
+    if items is None:
+        return "Its items work for it; it ends with the last of them."
+    if not items.size:
+        reader = f"See `warrener why '{task.run}/{task.name}[]'`."
+        return f"It waits until a worker of staging has read the file of its items. {_paused(run, now) or reader}"
+    counts = f"Its items work for it: {items.made:,} of {items.size:,} are made, and {items.ended:,} ended."
+    return f"{counts} {_paused(run, now) or _next_item(task, run, items, around)}"
+
+
+def _unanswered(task: TaskRow, now: datetime) -> str:
+    approve = policy_of(task.policy).approve
+    if approve is None or task.due_at is None:
+        return ""
+    then = "counts as approved" if approve.default == "approve" else "fails"
+    return f"; without an answer it {then} at {clock(task.due_at, now)}"
+
+
+def _next_item(task: TaskRow, run: RunRow, items: MapRow, around: Around) -> str:
+    fields = _for_each(task)
+    if items.made >= items.size:
+        return "It ends with the last of them."
+    if "of" in fields:
+        return f"The next one is made with the next item of {fields['task']}."
+    if (most := fields.get("max_parallel")) and items.made - items.ended >= most:
+        return f"The next one waits for room: its `for_each` has `max_parallel: {most}`."
+    if full := _full(task, run, around):
+        return f"The next one waits for room: {full}."
+    return "The next ones are made as workers take the earlier ones."
+
+
+def _for_each(task: TaskRow) -> Mapping[str, Json]:
+    """Return the `for_each` of a map; nothing for other tasks, and for a damaged section."""
+    fields: Mapping[str, Json] = {}
+    if task.templated and '"for_each"' in task.section:
+        with suppress(ValueError):
+            fields = json.loads(task.section).get("for_each", {})
+    return fields
+
+
+def _bounds(run: RunRow) -> Mapping[str, int]:
+    bounds: Mapping[str, int] = json.loads(run.groups or "{}")
+    return bounds
+
+
+def _standing(rows: Sequence[TaskRow]) -> str:
+    return listed([f"{row.name} ({row.state})" for row in rows])
