@@ -63,13 +63,7 @@ class Terminal:
         """Run `warrener up`, and lend what it said until it was ready; it must end in order."""
         up = self.starts("up", *options)
         try:
-            assert up.stdout is not None
-            screen = ""
-            while "Ctrl-C stops it" not in screen:
-                line = up.stdout.readline()
-                assert line, f"`up` ended: {screen}"
-                screen += line
-            yield screen
+            yield until_ready(up)
         finally:
             up.send_signal(signal.SIGINT)
             try:
@@ -81,3 +75,14 @@ class Terminal:
         assert up.returncode == 0, rest
         assert "Stopping" in rest
         assert not (self.folder / "state/gateway.sock").exists()
+
+
+def until_ready(up: subprocess.Popen[str]) -> str:
+    """Wait until a `warrener up` is ready, and return what it has said."""
+    assert up.stdout is not None
+    screen = ""
+    while "Ctrl-C stops it" not in screen:
+        line = up.stdout.readline()
+        assert line, f"`up` ended: {screen}"
+        screen += line
+    return screen

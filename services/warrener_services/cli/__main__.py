@@ -18,10 +18,10 @@ from typer.core import TyperGroup
 from warrener.errors import Refused, WarrenerError
 
 from .doctor import command as doctor
-from .fleet import drain, elastic, find, workers
+from .fleet import drain, elastic, find, limits, targets, workers
 from .imports import import_
 from .programs import config, health, serve, settings
-from .runs import init, interventions, logs, revisions, runs, submit, validate
+from .runs import init, interventions, logs, revisions, runs, submit, tasks, validate
 from .upkeep import alerts, archive, backup, clean, parked
 
 _EPILOG = """\
@@ -84,8 +84,8 @@ def _top(
 
 
 for _part in (
-    submit, runs, interventions, revisions, logs, init, validate, import_, serve, workers, drain, find, settings,
-    config, health, elastic, parked, alerts, archive, backup, clean, doctor,
+    submit, runs, tasks, interventions, revisions, logs, init, validate, import_, serve, workers, drain, limits,
+    targets, find, settings, config, health, elastic, parked, alerts, archive, backup, clean, doctor,
 ):  # fmt: skip
     _part.register(app)
 

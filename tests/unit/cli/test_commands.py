@@ -45,9 +45,12 @@ def test_every_command_prints_json_or_has_a_reason_not_to() -> None:
 def _checked() -> Iterator[str]:
     """Every command with nonsense for a number, a moment or a choice."""
     for name, params in _commands():
+        arguments = name
         for param in params:
+            is_option = isinstance(param, TyperOption)
+            arguments += "" if is_option else " x"
             if param.type_descriptor.annotation not in (str, bool, Path, list[str]):
-                yield f"{name} {param.opts[0]}=x" if isinstance(param, TyperOption) else f"{name} x"
+                yield f"{name} {param.opts[0]}=x" if is_option else arguments
 
 
 @pytest.mark.parametrize("words", [*_checked(), "runs --limit=0", "submit --priority=10"])

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import pytest
+from typer.testing import CliRunner
 
 from warrener.errors import Refused
 from warrener.workflows.reading.yaml import read_workflow
+from warrener_services.cli.__main__ import app
 from warrener_services.cli.runs.init import _FOLDER, TEMPLATES, write_template
 from warrener_services.cli.runs.param_rows import read_rows
 
@@ -30,3 +33,9 @@ def test_a_file_that_is_there_stays_and_nothing_is_written(tmp_path: Path) -> No
     with pytest.raises(Refused, match=r"prices\.py is there already, and nothing was written"):
         write_template("calls", tmp_path)
     assert [path.read_text() for path in tmp_path.iterdir()] == ["mine"]
+
+
+def test_the_command_lists_the_templates_and_names_the_nearest_one() -> None:
+    assert all(name in CliRunner().invoke(app, ["init"]).stdout for name in TEMPLATES)
+    assert [one["template"] for one in json.loads(CliRunner().invoke(app, ["init", "--json"]).stdout)] == [*TEMPLATES]
+    assert "did you mean 'sweep'" in str(CliRunner().invoke(app, ["init", "sweeep"]).exception)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from warrener.errors import InvalidSettings
-from warrener.rules.slot_shifts import Bounds
+from warrener.rules.fleet.slot_shifts import Bounds
 from warrener.settings import Settings
 from warrener.worker.several import SETTLE
 from warrener_services.cli.programs.kinds import make_worker, read_kinds

@@ -22,7 +22,7 @@ from warrener.rules.alerts import clean, one_line, redacted
 from warrener.settings import Settings
 from warrener_services.cli.screen import say, show
 
-from . import broker, deployment, gateway, gossip, host, leftovers, mail, store
+from . import broker, deployment, gateway, gossip, host, jobs, leftovers, mail, store
 from .findings import Condition, Finding, Look, fault
 
 _LIMIT_S = 30.0
@@ -40,6 +40,7 @@ T = TypeVar("T")
 
 _LOOKS: Sequence[tuple[str, Look]] = (
     *host.LOOKS,  # things that others rest on come first
+    *jobs.LOOKS,
     ("site's use", leftovers.look),
     ("broker", broker.look),
     ("store", store.look),

@@ -10,7 +10,7 @@ from warrener.gossips import open_gossip
 from warrener.gossips.agent import serf_program
 from warrener.gossips.agent_plan import plan_of
 from warrener.gossips.serf import SerfGossip
-from warrener.rules.tags import ASKS
+from warrener.rules.fleet.tags import ASKS
 from warrener.settings import Settings
 
 from .findings import Finding, fault, unused, warning, well

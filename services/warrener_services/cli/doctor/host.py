@@ -69,6 +69,8 @@ async def look_at_programs(settings: Settings) -> list[Finding]:
 
 async def look_at_resources(settings: Settings) -> list[Finding]:
     """Find out how far jobs can be held to the resources that they ask for."""
+    if settings.batch_system:
+        return [unused("resources", "the batch system holds jobs to them")]
     return [await asyncio.to_thread(_resources, settings.cgroup)]
 
 

@@ -157,6 +157,7 @@ def _facts(worker: WorkerView, member: MemberView | None) -> Iterable[tuple[str,
     yield "withheld", f"{worker.withheld} of its slots, for the load of its host" if worker.withheld else ""
     yield "load", f"{worker.load:.2f} per core"
     yield "host", f"{worker.host} at site {worker.site}"
+    yield "beside", f"{', '.join(worker.beside)}: stands by, to take over its jobs" if worker.beside else ""
     if worker.member is not None:
         address = f" at {member.address}" if member is not None and member.address else ""
         since = f"{worker.gossip} for {lasted(worker.gossip_since, None)}" if worker.gossip else "not in gossip's sight"

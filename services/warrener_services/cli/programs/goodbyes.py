@@ -16,7 +16,8 @@ def without_goodbye(site: Site) -> list[str]:
     more = f" and {len(tasks) - _SHOWN} more" if len(tasks) > _SHOWN else ""
     return [
         f"The last `warrener up` here ended without a goodbye. In hand were {', '.join(tasks[:_SHOWN])}{more}.",
-        "They are done again. A task that ends this process three times has failed, with the cause poison.",
+        "Jobs that still run go on, and all else is done again.",
+        "A task that ends this process three times has failed, with the cause poison.",
     ]
 
 

@@ -14,7 +14,7 @@ from warrener.brokers import open_broker
 from warrener.errors import InvalidSettings
 from warrener.kinds import PROGRAMS
 from warrener.lanes import of_app
-from warrener.rules.slot_shifts import Bounds
+from warrener.rules.fleet.slot_shifts import Bounds
 from warrener.runtime.health import OFF
 from warrener.settings import Settings
 from warrener.values.problems import meant

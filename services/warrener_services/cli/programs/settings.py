@@ -93,7 +93,7 @@ def _explain(settings: Settings, name: str, *, as_json: bool) -> None:
     if as_json:
         says: Mapping[str, object] = {
             "name": name, "value": value, "from": _said_by(settings, name), "default": default, "presets": presets,
-            "live": name in LIVE, "meaning": meanings()[name],
+            "live": name in LIVE, "configured": _configured(name), "meaning": meanings()[name],
         }  # fmt: skip
         say_json(says)
         return
@@ -102,7 +102,25 @@ def _explain(settings: Settings, name: str, *, as_json: bool) -> None:
     say(f"Default: {default or 'not set'}." + "".join(f" {preset}: {text}." for preset, text in presets.items()))
     if name in LIVE:
         say(f"It can change while programs run: warrener config set {name} VALUE")
-        say("The values of `warrener config list` go before it.")
+        if (configured := _configured(name)) is None:
+            say("The values of `warrener config list` go before it.")
+        else:
+            say(f"Running programs have {configured} instead: that is configured for all of them.")
+
+
+def _configured(name: str) -> str | None:
+    """Return the value that is configured for all programs; None if there is none, or no gateway tells it."""
+    from warrener.client.blocking import Client
+    from warrener.errors import WarrenerError
+    from warrener.settings.live import LIVE
+
+    if name not in LIVE:
+        return None
+    try:
+        with Client(patience_s=0) as client:
+            return next((one.value for one in client.configuration() if one.name == name), None)
+    except WarrenerError:
+        return None
 
 
 def _said_by(settings: Settings, name: str) -> str:

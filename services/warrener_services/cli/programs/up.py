@@ -41,20 +41,22 @@ _GREETING_WAITS_S = 15.0
 
 def run_together(app: Sequence[str], *, slots: int | None, state: Path | None, verbose: bool) -> int:
     """Run everything until Ctrl-C; return the exit code. Raises InvalidSettings."""
-    settings = _settings(slots, state)
+    settings = _settings(slots, state, verbose=verbose)
     apps = load_apps(app)
     with _alone(settings.state) as said_goodbye:
         if not said_goodbye:
             for line in without_goodbye(site_of(settings)):
                 say_aside(line)
         make_keys(settings.keys_folder)
-        level = "info" if verbose else "warning"
         return serve(
-            lambda: _together(settings, apps), name="warrener up", stop_timeout=settings.stop_timeout, level=level
+            lambda: _together(settings, apps),
+            name="warrener up",
+            stop_timeout=settings.stop_timeout,
+            level=settings.log,
         )
 
 
-def _settings(slots: int | None, state: Path | None) -> Settings:
+def _settings(slots: int | None, state: Path | None, *, verbose: bool = False) -> Settings:
     """Read the environment, and overrule the settings that would need servers."""
     given: dict[str, object] = {
         "broker": BROKER,
@@ -72,6 +74,8 @@ def _settings(slots: int | None, state: Path | None) -> Settings:
         if os.environ.get(variable):
             say_aside(f"{variable} is not used here: `up` needs no servers; for a fleet there is `warrener serve`.")
     settings = Settings.read(**given)
+    if verbose or "log" not in settings.model_fields_set:
+        settings = settings.model_copy(update={"log": "info" if verbose else "warning"})
     if not settings.stage_roots and Path.cwd() != Path("/"):
         settings = settings.model_copy(update={"stage_roots": (Path.cwd(),)})
     return settings

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -15,19 +15,20 @@ from warrener.workflows.fields.params import TEXTS
 from warrener.workflows.reading.yaml import read_workflow, read_yaml
 
 if TYPE_CHECKING:
+    from warrener.values.problems import Problem
     from warrener.workflows.definition import Definition
 
 MAX_FILE_BYTES = 1024 * 1024
 
 
-def read_definition(file: str) -> Definition:
-    """Read a workflow from a file, or from stdin for `-`."""
+def read_definition(file: str, check: Callable[[Definition], Iterable[Problem]] = lambda _: ()) -> Definition:
+    """Read a workflow from a file, or from stdin for `-`; `check` may find further problems."""
     if file == "-":
-        return read_workflow(sys.stdin.read(), "stdin")
+        return read_workflow(sys.stdin.read(), "stdin", check)
     path = Path(file)
     if path.is_dir():
         raise InvalidWorkflow([f"{file}: is a folder; give the file of a workflow"])
-    return read_workflow(path)
+    return read_workflow(path, check=check)
 
 
 def read_moment(text: str) -> datetime:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from enum import StrEnum
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -11,11 +12,9 @@ from warrener_services.cli.options import AsJson, TheRun, TheRunOrTask, TheTask,
 
 if TYPE_CHECKING:
     from warrener.client.blocking import Client
-    from warrener.client.views.runs import RunView
+    from warrener.client.views.runs import Intervened
 
 _PANEL = "Runs"
-_PATIENCE_S, _PAUSE_S = 5.0, 0.1
-"""How long a command waits for what comes of it, and how long between two looks."""
 Reason = Annotated[str, typer.Option(help="Why; it is kept with the run.")]
 
 _RERUN = """\
@@ -24,12 +23,13 @@ _RERUN = """\
   warrener rerun 01h8xk2m --from clean           # clean, and everything that follows it
   warrener rerun 01h8xk2m --only report
   warrener rerun 01h8xk2m --from clean --cancel  # also if something behind it is at work now
+  warrener rerun 01h8xk2m --fresh-items          # failed maps find their items anew, and run all of them
   warrener rerun 01h8xk2m --with plots.yaml      # what failed, and what has changed in the file
 """
 _SKIP = """\
 [bold]Examples[/bold]
-  warrener skip 01h8xk2m/thumbnails                                # what needs it is skipped, too
-  warrener skip 01h8xk2m/fetch --succeeded --output '{"rows": 7}'  # the run goes on as if it had worked
+  warrener skip 01h8xk2m/thumbnails                                   # what needs it is skipped, too
+  warrener skip 01h8xk2m/fetch --as succeeded --output '{"rows": 7}'  # the run goes on as if it had worked
 """
 _PAUSE = """\
 [bold]Example[/bold]
@@ -37,6 +37,13 @@ _PAUSE = """\
 
 Nothing new begins; what runs goes on. Deadlines go on, too.
 """
+
+
+class End(StrEnum):
+    """The ends that a person can give to a task."""
+
+    SKIPPED = "skipped"
+    SUCCEEDED = "succeeded"
 
 
 def register(app: typer.Typer) -> None:
@@ -59,6 +66,9 @@ def rerun(
         bool, typer.Option("--failed", help="What failed, and all that follows: the same as without an option.")
     ] = False,
     cancel: Annotated[bool, typer.Option("--cancel", help="Cancel first what is at work behind the tasks.")] = False,
+    fresh_items: Annotated[
+        bool, typer.Option("--fresh-items", help="Maps find their items anew, and run all of them.")
+    ] = False,
     mended: Annotated[
         str | None,
         typer.Option("--with", metavar="FILE", help="A mended workflow; what has another form in it runs again, too."),
@@ -75,9 +85,10 @@ def rerun(
         raise Refused("give one of --failed, --from and --only")
     workflow = None if mended is None else read_definition(mended).definition
     carry_out(
-        run, lambda client: client.rerun(
-            run, from_ or only or (), alone=bool(only), cancel=cancel, workflow=workflow, reason=reason
-        ), "{} goes on with them; see how it goes with `warrener status {} --watch`.", as_json=as_json,
+        lambda client: client.rerun(
+            run, from_ or only or (), alone=bool(only), cancel=cancel, fresh_items=fresh_items, workflow=workflow,
+            reason=reason,
+        ), "{} runs the tasks again; see how it goes with `warrener status {} --watch`.", as_json=as_json,
     )  # fmt: skip
 
 
@@ -85,8 +96,8 @@ def skip(
     run: TheRunOrTask,
     task: TheTask = None,
     *,
-    succeeded: Annotated[bool, typer.Option("--succeeded", help="Go on as if the task had succeeded.")] = False,
-    output: Annotated[str | None, typer.Option(metavar="JSON", help="Its output then.")] = None,
+    end: Annotated[End, typer.Option("--as", help="Go on as if the task had this end.")] = End.SKIPPED,
+    output: Annotated[str | None, typer.Option(metavar="JSON", help="Its output, with --as succeeded.")] = None,
     reason: Reason = "",
     as_json: AsJson = False,
 ) -> None:
@@ -96,13 +107,17 @@ def skip(
     from warrener.errors import Refused
 
     name, task = named_task(run, task)
+    succeeded = end is End.SUCCEEDED
+    if output is not None and not succeeded:
+        raise Refused("--output: only a task that counts as succeeded has one; add --as succeeded")
     try:
         value = None if output is None else json.loads(output)
     except ValueError as error:
         raise Refused(f"--output {output}: this is no JSON ({error}); a text needs quotes: '\"done\"'") from error
+    how = "as if the task had succeeded" if succeeded else "without the task"
     carry_out(
-        name, lambda client: client.skip(name, task, succeeded=succeeded, output=value, reason=reason),
-        "{} goes on without it; see how it goes with `warrener status {} --watch`.", as_json=as_json,
+        lambda client: client.skip(name, task, succeeded=succeeded, output=value, reason=reason),
+        f"{{}} goes on {how}; see how it goes with `warrener status {{}} --watch`.", as_json=as_json,
     )  # fmt: skip
 
 
@@ -124,7 +139,7 @@ def approve(
     name, task = named_task(run, task)
     answers = read_pairs("--answer", answer or [])
     carry_out(
-        name, lambda client: client.approve(name, task, answers, rejected=reject, reason=reason),
+        lambda client: client.approve(name, task, answers, rejected=reject, reason=reason),
         "{} goes on; see how it goes with `warrener status {} --watch`.", as_json=as_json,
     )  # fmt: skip
 
@@ -132,35 +147,23 @@ def approve(
 def pause(run: TheRun, *, reason: Reason = "", as_json: AsJson = False) -> None:
     """Pause a run: nothing new begins, and what runs goes on."""
     says = "{} begins nothing new; `warrener resume {}` lets it go on."
-    carry_out(run, lambda client: client.pause(run, reason=reason), says, as_json=as_json)
+    carry_out(lambda client: client.pause(run, reason=reason), says, as_json=as_json)
 
 
 def resume(run: TheRun, *, reason: Reason = "", as_json: AsJson = False) -> None:
     """Let a paused run go on."""
     says = "{} goes on; see how it goes with `warrener status {} --watch`."
-    carry_out(run, lambda client: client.resume(run, reason=reason), says, as_json=as_json)
+    carry_out(lambda client: client.resume(run, reason=reason), says, as_json=as_json)
 
 
-def carry_out(run: str, ask: Callable[[Client], RunView], says: str, *, as_json: bool) -> None:
-    """Ask for an intervention, wait a moment for what comes of it, and say that the run goes on otherwise.
-
-    Raises Conflict with the reason if it had no effect.
-    """
-    import time
-
+def carry_out(ask: Callable[[Client], Intervened], says: str, *, as_json: bool) -> None:
+    """Ask for an intervention, and say how the run goes on, or that the intent is only stored. Raises Conflict."""
     from warrener.client.blocking import Client
-    from warrener.errors import Conflict
     from warrener_services.cli.screen import say, say_json
 
     with Client() as client:
-        before = len(client.status(run, most=1).interventions)
-        view = ask(client)
-        until = time.monotonic() + _PATIENCE_S
-        while not (new := client.status(view.id, most=1).interventions[before:]) and time.monotonic() < until:
-            time.sleep(_PAUSE_S)
-    if new and new[0].problem:
-        raise Conflict(f"run {view.id} stays as it is: {new[0].problem}")
+        run = ask(client)
     if as_json:
-        say_json(view)
+        say_json(run)
     else:
-        say(says.format(view.id, view.id))
+        say(run.pending or says.format(run.id, run.id))

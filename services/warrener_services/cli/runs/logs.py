@@ -43,7 +43,7 @@ def logs(
     """Show the log of a task."""
     from warrener.client.blocking import Client
 
-    from .log_view import show_logs, show_whole_log
+    from .screens.log_view import show_logs, show_whole_log
 
     run, task = named_task(run, task)
 

@@ -80,9 +80,9 @@ def change(
     if not (params or fields or priority is not None):
         raise Refused("say what changes: --param, --priority or --field")
     carry_out(
-        name, lambda client: client.change(
+        lambda client: client.change(
             name, params=params, priority=priority, task=task, fields=fields, reason=reason
-        ), "{} goes on with that; see how it goes with `warrener status {} --watch`.", as_json=as_json,
+        ), "{} is changed, for the tasks and items that begin from now on.", as_json=as_json,
     )  # fmt: skip
 
 
@@ -126,4 +126,4 @@ def add(
 
     more = read_mapping(file)
     says = "{} has them; see how it goes with `warrener status {} --watch`."
-    carry_out(run, lambda client: client.add(run, more, reason=reason), says, as_json=as_json)
+    carry_out(lambda client: client.add(run, more, reason=reason), says, as_json=as_json)

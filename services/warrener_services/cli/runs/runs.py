@@ -162,8 +162,8 @@ def status(
     from warrener.client.blocking import Client
     from warrener_services.cli.screen import say_json
 
-    from .live_view import watch_run
-    from .shown import SHOWN_TASKS, show_graph, show_run, show_task
+    from .screens.live_view import watch_run
+    from .screens.shown import SHOWN_TASKS, show_graph, show_run, show_task
 
     name, task = split_task(run, task)
     with Client() as client:

@@ -115,8 +115,8 @@ def submit_definition(
     from warrener_services.cli.screen import say, say_aside, say_json
 
     from .busy import Busy
-    from .live_view import NO_SUCCESS, watch_run
     from .revisions import write_rescue_file
+    from .screens.live_view import NO_SUCCESS, watch_run
 
     with Client(on_busy=Busy()) as client:
         run = client.submit(definition.definition, values, **more)

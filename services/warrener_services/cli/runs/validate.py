@@ -1,4 +1,4 @@
-"""`warrener validate`: a check without a gateway, with every problem at once."""
+"""`warrener validate`: a check with every problem at once. A gateway that answers also knows targets and limits."""
 
 from __future__ import annotations
 
@@ -45,10 +45,11 @@ def validate(
     from warrener.errors import InvalidWorkflow
 
     from .arguments import read_definition
+    from .described import wrong_names
 
     gc.disable()  # this process ends soon, and collecting garbage among 100,000 tasks takes long
     try:
-        definition = read_definition(file)
+        definition = read_definition(file, wrong_names)
     except InvalidWorkflow as error:
         if not as_json:
             raise

@@ -81,6 +81,7 @@ def test_a_file_system_that_hangs_is_named_and_holds_nobody_up(
     os.mkfifo(file)  # whoever reads it waits for ever, as on a dead file system
     monkeypatch.setenv("WARRENER_ALERT_ROUTES", str(file))
     monkeypatch.setattr(examination, "_LIMIT_S", 3.0)
+    monkeypatch.setattr(host, "_SLOW_FSYNC_S", 60.0)
     assert examination.examine(as_json=True)
     found = told(capsys)
     assert "no answer within 3 s" in found["mail"]["says"]

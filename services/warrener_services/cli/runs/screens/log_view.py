@@ -10,10 +10,11 @@ from dataclasses import dataclass, field
 from typing import Literal, cast
 
 from warrener.client.blocking import Client
-from warrener.client.views.tasks import LogPieceView, WholeLogPiece
+from warrener.client.views.tasks import LogPieceView, TaskDetail, WholeLogPiece
+from warrener.kinds import Kind
 from warrener.rules.alerts import clean
 from warrener_services.cli.screen import as_json as json_of
-from warrener_services.cli.screen import say_aside
+from warrener_services.cli.screen import one_line, say_aside
 
 _AGAIN_S = 0.5
 _PATIENCE = 10
@@ -78,7 +79,16 @@ def show_logs(
             break
         time.sleep(_AGAIN_S)
     if not any(flow.shown for flow in flows):
-        say_aside(f"{task} has printed nothing{'' if attempt is None else f' in attempt {attempt}'}.")
+        say_aside(_why_empty(client.task(run, task), attempt))
+
+
+def _why_empty(task: TaskDetail, attempt: int | None) -> str:
+    name = one_line(task.name)
+    if task.items is not None:
+        return f"{name} is a map: each item has its own log. `warrener tasks {task.run} --group {name}` lists them."
+    if task.kind == Kind.WORKFLOW:
+        return f"{name} runs a workflow: each task of that inner run has its own log."
+    return f"{name} has printed nothing{'' if attempt is None else f' in attempt {attempt}'}."
 
 
 def _show_in_order(flows: Sequence[_Flow], end: int, *, wait: bool) -> int:

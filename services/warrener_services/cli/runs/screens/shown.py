@@ -11,7 +11,7 @@ from rich.text import Text
 
 from warrener.client.views.interventions import InterventionView
 from warrener.client.views.runs import RunDetail
-from warrener.client.views.tasks import ItemsView, NeedView, TaskDetail, TaskView
+from warrener.client.views.tasks import GroupView, ItemsView, NeedView, TaskDetail, TaskView
 from warrener.rules.alerts import clean
 from warrener.rules.joins import EACH, OVER, SUCCEEDED, WELL
 from warrener.runs import FINAL, RunState
@@ -40,6 +40,7 @@ _MESSAGE = 100
 _SHOWN_LINES = 20
 _LAST_INTERVENTIONS = 5
 _SHOWN_CHANGE = 200
+_OPTIONS = {"succeeded": "as succeeded", "alone": "alone", "fresh_items": "with fresh items"}
 _CONDITIONS = {EACH: "item by item", WELL: "succeeded", OVER: "ended"}
 """The conditions of needs that have other words inside."""
 
@@ -57,6 +58,21 @@ def show_run(run: RunDetail) -> None:
         say("No scheduler has taken it up yet.")
         return
     say()
+    show_tasks(run.tasks[:SHOWN_TASKS])
+    if more := len(run.tasks[SHOWN_TASKS:]) + run.left_out:
+        say(f"… and {more:,} more tasks, which `warrener tasks {run.id}` lists; the failed and the running come first")
+    if run.interventions:
+        say()
+    if earlier := len(run.interventions[:-_LAST_INTERVENTIONS]):
+        say(f"… {earlier:,} earlier, which --json shows, and then:")
+    for one in run.interventions[-_LAST_INTERVENTIONS:]:
+        say(_done(one))
+    for line in advice(run):
+        say(line)
+
+
+def show_tasks(tasks: Sequence[TaskView]) -> None:
+    """Show tasks, each in a line."""
     beside = has_room()
     show_table(
         ("TASK", "KIND", "STATE", "ATTEMPT", "WORKER", "TOOK", ""),
@@ -66,18 +82,12 @@ def show_run(run: RunDetail) -> None:
                 task.worker or "", lasted(task.started_at, task.finished_at),
                 remark(task) if beside else "",
             )
-            for task in run.tasks[:SHOWN_TASKS]
+            for task in tasks
         ],
     )  # fmt: skip
-    for task in () if beside else run.tasks[:SHOWN_TASKS]:
+    for task in () if beside else tasks:
         if told := remark(task):
             say(f"{task.name}: {told}")
-    if more := len(run.tasks[SHOWN_TASKS:]) + run.left_out:
-        say(f"… and {more:,} more tasks, which --json shows; of all, the failed and the running come first")
-    for one in run.interventions[-_LAST_INTERVENTIONS:]:
-        say(_done(one))
-    for line in advice(run):
-        say(line)
 
 
 def show_graph(run: RunDetail, needs: list[NeedView]) -> None:
@@ -118,7 +128,15 @@ def _done(one: InterventionView) -> str:
     named = f" {', '.join(about)}" if about else ""
     because = f": {one_line(one.reason)}" if one.reason else ""
     problem = f" (without effect: {one_line(one.problem)})" if one.problem else ""
-    return f"{one.what}{named} by {one.who or 'a program'} {ago(one.at)}{because}{problem}"
+    by = f" by {one.who}" if one.who else ""
+    return f"{one.what}{named}{_how(one.detail)}{by} {ago(one.at)}{because}{problem}"
+
+
+def _how(detail: Mapping[str, Json]) -> str:
+    """Write the options of an intervention, or how much a rescue took over."""
+    if (done := detail.get("done")) is not None:
+        return f" of {len(done):,} done task{'' if len(done) == 1 else 's'}"
+    return "".join(f" {words}" for option, words in _OPTIONS.items() if detail.get(option))
 
 
 def _changes(detail: Mapping[str, Json]) -> Iterator[str]:
@@ -140,15 +158,17 @@ def headline(run: RunDetail) -> None:
     ended = f", took {lasted(run.accepted_at, run.finished_at)}" if run.finished_at else ""
     if run.paused_at is not None and run.state in FINAL:
         say("goes on  soon: its tasks are being opened again")
+    elif run.goes_on:
+        say("goes on  once a scheduler has carried out the stored request")
     elif run.paused_at is not None:
         say(f"paused   {ago(run.paused_at)}; warrener resume {run.id} lets it go on")
     say(f"owner    {run.owner}, key {run.key}, accepted {ago(run.accepted_at)}{ended}")
 
 
-def counts(run: RunDetail) -> str:
+def counts(of: RunDetail | GroupView) -> str:
     """Say how many tasks are in each state."""
     order = {state.value: n for n, state in enumerate(State)}
-    parts = sorted(run.counts.items(), key=lambda part: order.get(part[0], 99))
+    parts = sorted(of.counts.items(), key=lambda part: order.get(part[0], 99))
     return ", ".join(f"{number} {state.replace('_', ' ')}" for state, number in parts)
 
 
@@ -177,12 +197,20 @@ def advice(run: RunDetail) -> list[str]:
         has_lost = run.state in (RunState.FAILED, RunState.CANCELLED)  # only such a run can be retried
         return [
             "",
-            f"What it printed: warrener logs {run.id} {name}",
+            _where_to_look(run, failed),
             f"Another go:      warrener {f'retry {run.id}' if has_lost else f'rerun {run.id} --from {name}'}",
         ]
     if run.state in FINAL or any(task.state in (State.RUNNING, State.SUCCEEDED) for task in run.tasks):
         return []
     return ["", f"What it waits for: warrener why {run.id}"]
+
+
+def _where_to_look(run: RunDetail, failed: Sequence[TaskView]) -> str:
+    """Name the first failed task that can have a log: a map, its reader and an inner run print nothing themselves."""
+    for task in failed:
+        if task.worker and not task.name.endswith("[]"):
+            return f"What it printed: warrener logs {run.id} {quote(task.name)}"
+    return f"More about it:   warrener status {quote(f'{run.id}/{failed[0].name}')}"
 
 
 def show_end(run: RunDetail, outputs: dict[str, Json]) -> None:

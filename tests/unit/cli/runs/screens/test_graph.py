@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener_services.cli.runs.graph import FIRST, TASK, TOO_WIDE, draw
+from warrener_services.cli.runs.screens.graph import FIRST, TASK, TOO_WIDE, draw
 
 
 def picture(tasks: str, *edges: str) -> str:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from warrener.client.views.tasks import LogPage, LogPieceView
-from warrener_services.cli.runs import log_view as printed
+from warrener_services.cli.runs.screens import log_view as printed
 
 
 class Lacking:

@@ -11,7 +11,7 @@ from warrener.client.views.interventions import InterventionView
 from warrener.client.views.runs import RunDetail
 from warrener.client.views.tasks import NeedView, TaskView
 from warrener.states import State
-from warrener_services.cli.runs.shown import show_graph, show_run
+from warrener_services.cli.runs.screens.shown import show_graph, show_run
 
 NOW = datetime(2026, 11, 21, tzinfo=UTC)
 TASK = TaskView(
@@ -55,6 +55,9 @@ def test_the_way_to_another_go_is_one_that_the_run_allows(
         ("change", {"must": ["plot"], "fields": {"timeout": 5}, "was": {}}, "change plot.timeout by ada"),
         ("add", {"digest": "d", "was": {"digest": "c"}}, "add by ada"),
         ("rerun", {"tasks": ["plot"]}, "rerun plot by ada"),
+        ("rerun", {"tasks": [], "alone": False, "fresh_items": True}, "rerun with fresh items by ada"),
+        ("skip", {"tasks": ["plot"], "succeeded": True}, "skip plot as succeeded by ada"),
+        ("rescue", {"done": {"a": 1, "b": None}}, "rescue of 2 done tasks by ada"),
     ],
 )
 def test_what_people_did_is_told(
@@ -75,3 +78,17 @@ def test_a_graph_says_in_plain_words_when_a_task_begins(capsys: pytest.CaptureFi
     out = capsys.readouterr().out
     assert "if plot began" in out
     assert "if plot succeeded" in out
+
+
+def test_earlier_interventions_are_counted(capsys: pytest.CaptureFixture[str]) -> None:
+    show_run(RUN.model_copy(update={"interventions": [InterventionView(what="pause", at=NOW)] * 7}))
+    assert "2 earlier" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("name", "says"), [("plot[1]", f"logs {RUN.id} 'plot[1]'\n"), ("plot[]", f"status {RUN.id}/plot\n")]
+)
+def test_nobody_is_sent_to_the_empty_log_of_a_map(name: str, says: str, capsys: pytest.CaptureFixture[str]) -> None:
+    tasks = [TASK.model_copy(update={"worker": None}), TASK.model_copy(update={"name": name})]
+    show_run(RUN.model_copy(update={"tasks": tasks}))
+    assert says in capsys.readouterr().out

@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from warrener.messages.usage import Asked, KnownProgress, Used
-from warrener_services.cli.runs.usage_text import how_far, used_text
+from warrener_services.cli.runs.screens.usage_text import how_far, used_text
 
 
 @pytest.mark.parametrize(

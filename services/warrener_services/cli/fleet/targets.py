@@ -1,0 +1,176 @@
+"""`warrener targets`: the targets of the deployment and their programs, as admins describe them."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from warrener_services.cli.options import AsJson
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from warrener.values.json_text import Json
+    from warrener.workflows.targets_file.described import Described
+
+_EPILOG = """\
+[bold]Examples[/bold]
+  warrener targets list
+  warrener targets show hpc
+  warrener targets apply targets.yaml --dry-run     # what would change
+  warrener targets apply targets.yaml
+  warrener targets pause hpc --reason "new disks"
+
+Workflows name what the file describes: [bold]job: {program: gromacs, target: hpc}[/bold].
+"""
+
+targets = typer.Typer(
+    help="Describe the places where jobs run, and their programs.",
+    epilog=_EPILOG,
+    no_args_is_help=True,
+    rich_markup_mode="rich",
+)
+
+
+TheTarget = Annotated[str, typer.Argument(metavar="NAME", help="A target, or `here` for jobs that name none.")]
+
+
+def register(app: typer.Typer) -> None:
+    """Add the commands."""
+    app.add_typer(targets, name="targets", rich_help_panel="Programs")
+
+
+@targets.command("apply")
+def apply(
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="The targets file (YAML).")],
+    *,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would change.")] = False,
+    as_json: AsJson = False,
+) -> None:
+    """Let a targets file hold, in place of the present one; names every problem with its line."""
+    from warrener.client.blocking import Client
+    from warrener.workflows.targets_file.described import changes
+    from warrener.workflows.targets_file.reading import read_targets
+    from warrener_services.cli.screen import say, say_json
+
+    wanted = read_targets(file)
+    with Client() as client:
+        present = client.targets()
+        lines = changes(present.file, wanted)
+        if lines and not dry_run:
+            present = client.apply_targets(wanted, after=present.version)
+    if as_json:
+        say_json({"changes": lines, "version": present.version, "applied": bool(lines) and not dry_run})
+        return
+    for line in lines:
+        say(line)
+    if not lines:
+        say("Nothing changes.")
+    elif not dry_run:
+        say(f"Version {present.version} holds for runs that are planned from now on.")
+
+
+@targets.command("list")
+def list_targets(*, as_json: AsJson = False) -> None:
+    """List the targets, with what a job may have there."""
+    from warrener.client.blocking import Client
+    from warrener.workflows.targets_file.described import read_described
+    from warrener_services.cli.screen import ago, say, say_aside, say_json, show_table
+
+    with Client() as client:
+        found = client.targets()
+    described = read_described(found.file)
+    if as_json:
+        say_json(found)
+        return
+    if not described:
+        say("No targets are described, so jobs may name any. `warrener targets apply` describes them.")
+    else:
+        rows = [(name, _most(found.file, name), _options(described, name), _programs(described, name))
+                for name in _names(described)]  # fmt: skip
+        show_table(("TARGET", "AT MOST", "OPTIONS", "PROGRAMS"), rows)
+        say_aside(f"version {found.version}, by {found.by} {ago(found.at)}")
+    for name, why in found.paused.items():
+        say(f"{name} is paused {why}")
+
+
+@targets.command("show")
+def show(
+    name: TheTarget,
+    *,
+    as_json: AsJson = False,
+) -> None:
+    """Show what the file says of a target, and of its programs."""
+    import yaml
+
+    from warrener.client.blocking import Client
+    from warrener.errors import NotFound
+    from warrener.values.problems import meant, printable
+    from warrener.workflows.targets_file.described import read_described
+    from warrener_services.cli.screen import say, say_json
+
+    with Client() as client:
+        file = client.targets().file
+    names = _names(read_described(file))
+    if name not in names:
+        raise NotFound(f"no target {printable(name)!r} is described{meant(name, names)}")
+    programs = {program: places[name] for program, places in file.get("programs", {}).items() if name in places}
+    said = {"target": name, **file.get("targets", {}).get(name, {}), "programs": programs}
+    if as_json:
+        say_json(said)
+    else:
+        say(yaml.safe_dump(said, sort_keys=False, allow_unicode=True).rstrip())
+
+
+@targets.command("pause")
+def pause(
+    name: TheTarget,
+    *,
+    reason: Annotated[str, typer.Option(help="The reason, for other people.")] = "",
+    as_json: AsJson = False,
+) -> None:
+    """Let no more jobs go to a target; running ones go on to their end."""
+    from warrener.client.blocking import Client
+    from warrener_services.cli.screen import say, say_json
+
+    with Client() as client:
+        done = client.pause_target(name, reason=reason)
+    if as_json:
+        say_json(done)
+    else:
+        say(f"Target {name} gets no more jobs. `warrener targets resume {name}` ends that.")
+
+
+@targets.command("resume")
+def resume(name: TheTarget, *, as_json: AsJson = False) -> None:
+    """Let jobs go to a paused target again."""
+    from warrener.client.blocking import Client
+    from warrener_services.cli.screen import say, say_json
+
+    with Client() as client:
+        done = client.resume_target(name)
+    if as_json:
+        say_json(done)
+    else:
+        say(f"Target {name} gets jobs again.")
+
+
+def _names(described: Described) -> list[str]:
+    """Return the targets, and `here` if a program is there."""
+    return list(dict.fromkeys([*described.targets, *(one for places in described.programs.values() for one in places)]))
+
+
+def _most(file: Mapping[str, Json], name: str) -> str:
+    largest = file.get("targets", {}).get(name, {}).get("largest", {})
+    return ", ".join(f"{what} {most}" for what, most in largest.items())
+
+
+def _options(described: Described, name: str) -> str:
+    target = described.target(name)
+    return "; ".join(f"{option} {', '.join(values)}" for option, values in (target.options if target else {}).items())
+
+
+def _programs(described: Described, name: str) -> str:
+    return ", ".join(program for program, places in described.programs.items() if name in places)

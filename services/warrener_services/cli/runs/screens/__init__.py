@@ -1,0 +1,1 @@
+"""Runs, tasks and logs on the screen."""
