@@ -59,7 +59,7 @@ class ElasticService:
         self._picture = FleetSeen(self._now_s())
         self._news = {name: asyncio.Event() for name in rules.pools}
         self._pools = [
-            _Keeper(name, pool, drivers[name], settings, clock=clock, picture=self._picture, rng=rng,
+            _KeptPool(name, pool, drivers[name], settings, clock=clock, picture=self._picture, rng=rng,
                     turn=PoolTurn(drivers[name].exclusive_to, who, broker, self._now_s, rng))
             for name, pool in rules.pools.items()
         ]  # fmt: skip
@@ -71,41 +71,41 @@ class ElasticService:
         """Run until cancelled; started workers go on."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(lasting("hearing schedulers and workers", self._hear))
-            for keeper in self._pools:
-                tasks.create_task(lasting(f"the turn of {keeper.name}", keeper.turn.hold))
-                tasks.create_task(lasting(f"talking of {keeper.name}", partial(self._talk, keeper)))
-                tasks.create_task(lasting(f"keeping {keeper.name}", partial(self._keep, keeper)))
+            for kept in self._pools:
+                tasks.create_task(lasting(f"the turn of {kept.name}", kept.turn.hold))
+                tasks.create_task(lasting(f"talking of {kept.name}", partial(self._talk, kept)))
+                tasks.create_task(lasting(f"keeping {kept.name}", partial(self._keep, kept)))
 
-    async def _keep(self, keeper: _Keeper) -> None:
-        news = self._news[keeper.name]
+    async def _keep(self, kept: _KeptPool) -> None:
+        news = self._news[kept.name]
         while True:
             news.clear()
-            await keeper.look(self._now_s())
+            await kept.look(self._now_s())
             try:
                 async with asyncio.timeout(self._rules.every.total_seconds()):
                     await news.wait()
             except TimeoutError:
                 pass
 
-    async def _talk(self, keeper: _Keeper) -> None:
+    async def _talk(self, kept: _KeptPool) -> None:
         """Report the state of a pool every second, however slowly it is checked: the turn needs it."""
         while True:
-            await self._say(keeper)
+            await self._say(kept)
             await asyncio.sleep(_TALK_EVERY_S)
 
-    async def _say(self, keeper: _Keeper) -> None:
+    async def _say(self, kept: _KeptPool) -> None:
         """Send the report about a pool through the queue that only one program has, and alert admins to trouble."""
-        if not keeper.turn.open.is_set():
+        if not kept.turn.open.is_set():
             return
-        word = keeper.word(self._who)
+        word = kept.word(self._who)
         try:
             async with asyncio.timeout(_TALK_WITHIN_S):
                 await self._broker.publish(_hint("elastic", word.KIND, encode(word), self._rng))
-                if keeper.turn.ours and (alert := keeper.alert()) is not None:
+                if kept.turn.ours and (alert := kept.alert()) is not None:
                     await send_alert(self._broker, alert, self._clock.now(), self._rng)
-                    keeper.alerted(alert)
+                    kept.alerted(alert)
         except (BrokerUnavailable, TimeoutError) as error:
-            log.debug("could not send the report on a pool", pool=keeper.name, reason=str(error))
+            log.debug("could not send the report on a pool", pool=kept.name, reason=str(error))
 
     async def _hear(self) -> None:
         """Hear schedulers and workers, for ever."""
@@ -126,12 +126,12 @@ class ElasticService:
         if not isinstance(body, Demand):
             return
         self._picture.hear_demand(body, self._now_s())
-        for keeper in self._pools:
-            if any(body.lanes[lane].ready for lane in keeper.pool.serves if lane in body.lanes):
-                self._news[keeper.name].set()
+        for kept in self._pools:
+            if any(body.lanes[lane].ready for lane in kept.pool.serves if lane in body.lanes):
+                self._news[kept.name].set()
 
 
-class _Keeper:
+class _KeptPool:
     """One pool: its known state, and its last action."""
 
     def __init__(

@@ -18,7 +18,7 @@ from warrener.gossip import Change, Member
 from warrener.messages.hints import Members, MemberSeen
 from warrener.messages.topology import CONTROL
 from warrener.messages.wire import MOST_NAMED, encode
-from warrener.rules.membership import Membership, Notice, after
+from warrener.rules.fleet.membership import Membership, Notice, after
 
 log = structlog.get_logger(__name__)
 

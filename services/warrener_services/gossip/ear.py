@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
-from warrener.rules.membership import Notice
+from warrener.rules.fleet.membership import Notice
 
 
 class Ear(Protocol):

@@ -19,8 +19,8 @@ from warrener.gossip import Change, Gossip, Status
 from warrener.ids import new_token
 from warrener.messages.topology import control
 from warrener.patience import Pauses
-from warrener.rules import tags
-from warrener.rules.membership import MemberNews
+from warrener.rules.fleet import tags
+from warrener.rules.fleet.membership import MemberNews
 from warrener.runtime.listening import listen
 from warrener.runtime.restarts import lasting
 

@@ -16,7 +16,7 @@ from warrener.settings import Settings
 from warrener_services.elastic.driver import Crew, DriverFailed
 from warrener_services.elastic.fleet import FleetSeen
 from warrener_services.elastic.rules import Pool, Processes
-from warrener_services.elastic.service import _Keeper
+from warrener_services.elastic.service import _KeptPool
 from warrener_services.elastic.turn import PoolTurn
 
 RESTS_S = [5, 10, 20, 40, 60]
@@ -51,7 +51,7 @@ class Place:
         self.now_s = 0.0
         self.driver = Hand()
         turn = PoolTurn("jobs", "who", MemoryBroker(MemoryNode()), lambda: self.now_s, Random(1))
-        self.keeper = _Keeper(
+        self.kept = _KeptPool(
             "jobs", Pool(serves=("job",), maximum=3, processes=Processes()), self.driver,
             Settings(state=tmp_path, host="here"), clock=LoopClock(), picture=FleetSeen(0.0), turn=turn,
             rng=Random(2),
@@ -62,13 +62,13 @@ class Place:
         asked = []
         for _ in range(seconds):
             before, self.now_s = self.driver.looks, self.now_s + 1
-            await self.keeper.look(self.now_s)
+            await self.kept.look(self.now_s)
             asked += [self.now_s] * (self.driver.looks - before)
         return asked
 
     @property
     def trouble(self) -> str:
-        return self.keeper.word("who").trouble
+        return self.kept.word("who").trouble
 
 
 @pytest.fixture
@@ -109,11 +109,11 @@ async def test_trouble_that_comes_again_at_once_is_one_trouble(place: Place) -> 
 async def test_trouble_that_ends_while_it_is_told_is_told_to_be_over(place: Place) -> None:
     place.driver.fails = "the pond is frozen"
     await place.wait(1)
-    alert = place.keeper.alert()
+    alert = place.kept.alert()
     assert alert is not None
     place.driver.fails = ""
     await place.wait(60)
-    place.keeper.alerted(alert)
-    over = place.keeper.alert()
+    place.kept.alerted(alert)
+    over = place.kept.alert()
     assert over is not None
     assert over.over

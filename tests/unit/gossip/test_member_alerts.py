@@ -9,8 +9,8 @@ import pytest
 from warrener.gossip import Change, Member, Status
 from warrener.kinds import Kind
 from warrener.rules.alerts import AlertKind
-from warrener.rules.membership import MemberNews, Membership, Notice, after
-from warrener.rules.tags import ASKS, WorkerTag, write
+from warrener.rules.fleet.membership import MemberNews, Membership, Notice, after
+from warrener.rules.fleet.tags import ASKS, WorkerTag, write
 from warrener_services.gossip.desk.away import PartsAway, parts_seen_from
 from warrener_services.gossip.desk.member_alerts import MemberAlerts
 

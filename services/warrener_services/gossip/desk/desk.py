@@ -30,7 +30,7 @@ from warrener.messages.events import AlertNote
 from warrener.messages.topology import ALERTS
 from warrener.messages.wire import decode
 from warrener.rules.alerts import Alert, AlertKind
-from warrener.rules.membership import Notice
+from warrener.rules.fleet.membership import Notice
 from warrener.runtime.crash import crash_point
 from warrener.runtime.listening import listen
 from warrener.runtime.restarts import lasting

@@ -8,8 +8,8 @@ from datetime import datetime, timedelta
 
 from warrener.gossip import Member
 from warrener.rules.alerts import Alert, AlertKind
-from warrener.rules.membership import MemberNews, Notice
-from warrener.rules.tags import ASKS, site_of
+from warrener.rules.fleet.membership import MemberNews, Notice
+from warrener.rules.fleet.tags import ASKS, site_of
 
 FLAPS = 3
 FLAPPING_WITHIN = timedelta(minutes=10)
