@@ -3,65 +3,27 @@
 from __future__ import annotations
 
 import json
-from collections import defaultdict
-from dataclasses import dataclass, field
+from collections import Counter, defaultdict
 from typing import Any
 
 import joining
+from simulation.course import Course
 from simulation.damage import Damage
 from simulation.loop import SimLoop
-from simulation.store import Disk
+from simulation.seen import RUNS, TASKS, RunSeen, TaskSeen
+from simulation.store import LIMITS, Disk
 from simulation.trace import Trace
 from simulation.work import Ledger
 from warrener.ids import AttemptRef, RunId
 from warrener.runs import COUNTS_AS_CANCELLED, COUNTS_AS_FAILED
 from warrener.runs import FINAL as FINAL_RUNS
-from warrener.states import FINAL, MOVES, Move, State
+from warrener.states import FINAL, IN_FLIGHT, MOVES, Move, State
+from warrener_services.scheduler.acts.flow.successors import ASKS
 
-_RUNS = "SELECT id, owner, key, state, tasks, unfinished, failed, cancelled, finished_at, paused_at FROM runs"
-_TASKS = (
-    "SELECT run, n, state, attempt, unmet, worker, boot, output, cause, tries, policy, started_at, due_at, lane,"
-    " excused, parent FROM tasks"
-)
-
+BY_HAND = {"v": 0}
+"""The output that a person gives a task which is passed over."""
+_BESIDES = ("SELECT * FROM maps", "SELECT count(*) FROM interventions")
 _MAPS = "SELECT n, first, size, made, ended, failed, is_open FROM maps WHERE run = ?"
-
-
-@dataclass(frozen=True, slots=True)
-class TaskSeen:
-    """A task as it stood after a commit."""
-
-    run: str
-    n: int
-    state: State
-    attempt: int
-    unmet: int
-    worker: str | None
-    boot: str | None
-    output: str | None
-    cause: str | None
-    tries: int
-    policy: str = field(compare=False)  # it may be mended once the task is final
-    started_at: int | None
-    due_at: int | None
-    lane: str
-    excused: int | None = field(compare=False)  # another task may make up for a failure later
-    parent: int | None
-
-    @property
-    def closes(self) -> bool:
-        """Whether the task begins once all others have ended."""
-        return '"closes"' in self.policy
-
-    @property
-    def cleans(self) -> bool:
-        """Whether the task cleans up after another one."""
-        return '"cleans"' in self.policy
-
-    @property
-    def case(self) -> str | None:
-        """The case that a switch has chosen."""
-        return json.loads(self.output) if self.lane == "switch" and self.output else None
 
 
 def _reachable() -> dict[State, set[State]]:
@@ -88,13 +50,16 @@ class Checks:
         self._loop, self._disk, self._ledger, self._trace = loop, disk, ledger, trace
         self._changes = -1
         self._tasks: dict[tuple[str, int], TaskSeen] = {}
-        self._runs: dict[str, tuple[Any, ...]] = {}
+        self._rows: object = None
+        self._runs: dict[str, RunSeen] = {}
         self._needs: dict[str, list[tuple[int, int, str | None]]] = {}
-        self._known: dict[str, int] = {}  # how many tasks a run had when these were read
+        self._overtaken: dict[str, set[int]] = defaultdict(set)
         self.accepted: dict[tuple[str, str], str] = {}
         """What clients were told: the run of each owner and key."""
         self.reopened: set[str] = set()
         """Runs that a person gave another go."""
+        self._course = Course(disk.connection, self.reopened, loop.violate)
+        ledger.on_order = self._course.ordered
 
     # ── what clients see ─────────────────────────────────────────────────────────────────────────────────────
 
@@ -113,25 +78,53 @@ class Checks:
         if changes == self._changes:
             return
         self._changes = changes
-        runs = {row[0]: row for row in self._disk.connection.execute(_RUNS)}
-        tasks = {(row[0], row[1]): _seen(row) for row in self._disk.connection.execute(_TASKS)}
+        for ref in list(self._ledger.doing):
+            self._ledger.check(ref)
+        rows = [self._disk.connection.execute(query).fetchall() for query in (RUNS, TASKS, *_BESIDES)]
+        if (rows, self._damage.runs) == self._rows:
+            return  # most commits only extend leases
+        self._rows = rows, self._damage.runs
+        runs = {row[0]: RunSeen(*row) for row in rows[0]}
+        tasks = {(row[0], row[1]): _seen(row) for row in rows[1]}
+        self._notice_reopened(runs, tasks)
         self._keep_all(runs, tasks)
         hurt = self._damage.runs
         for key, task in tasks.items():
             if task.run in hurt:
                 continue
             self._check_task(self._tasks.get(key), task, runs[task.run])
+        self._course.committed(runs, tasks, hurt)
         self._check_runs(runs, tasks)
-        for ref in list(self._ledger.doing):
-            self._ledger.check(ref)
+        self._check_limits([task for task in tasks.values() if task.state in IN_FLIGHT and "@" in task.lane])
         self._runs, self._tasks = runs, tasks
+
+    def _notice_reopened(self, runs: dict[str, RunSeen], tasks: dict[tuple[str, int], TaskSeen]) -> None:
+        """Notice runs whose tasks may begin again: inner ones of a further attempt, and revised ones that closed."""
+        closing = {task.run for task in self._tasks.values() if task.closes and (task.state in FINAL or not task.unmet)}
+        for run in runs.values():
+            is_tried_again = run.parent is not None and tasks[run.parent, run.parent_n].attempt > 1
+            if is_tried_again or (run.id in closing and self._runs[run.id].digest != run.digest):
+                self.reopened.add(run.id)
+
+    def _check_limits(self, limited: list[TaskSeen]) -> None:
+        """See that no more goes on under a name than its limit says."""
+        taken: Counter[str] = Counter()
+        for task in limited:
+            if (task.run, task.n) in self._damage.tasks:
+                continue  # a scheduler does not count a row that it has left aside
+            for word in task.lane.split("@")[0].split(","):
+                name, _, weight = word.partition("*")
+                taken[name] += int(weight or 1)
+        for name, number in taken.items():
+            if number > LIMITS.get(name, LIMITS["seat:*"]):
+                self._violate(f"{number} of the limit {name} are taken")
 
     def _keep_all(self, runs: dict[str, Any], tasks: dict[tuple[str, int], TaskSeen]) -> None:
         lost = [run for run in self._runs if run not in runs] + [key for key in self._tasks if key not in tasks]
         if lost:
             self._violate(f"rows are gone: {lost[:3]}")
 
-    def _check_task(self, was: TaskSeen | None, task: TaskSeen, run: tuple[Any, ...]) -> None:
+    def _check_task(self, was: TaskSeen | None, task: TaskSeen, run: RunSeen) -> None:
         if was == task:
             return
         name = f"{task.run}/{task.n}"
@@ -145,33 +138,35 @@ class Checks:
             self._violate(f"the final task {name} changed: {was} became {task}")
         if was is not None and task.attempt < was.attempt:
             self._violate(f"the task {name} went back from attempt {was.attempt} to {task.attempt}")
-        stopped = self._runs.get(task.run, run)[3] in ("cancelling", "cancelled") and task.run not in self.reopened
+        stopped = self._runs.get(task.run, run).state in ("cancelling", "cancelled") and task.run not in self.reopened
         if was is not None and stopped and task.attempt > was.attempt and not (task.closes or task.cleans):
             self._violate(f"the task {name} of a cancelled run got the attempt {task.attempt}")
         self._check_result(name, task)
 
     def _check_result(self, name: str, task: TaskSeen) -> None:
-        if task.state is State.SUCCEEDED and task.attempt:
+        if task.state is State.SUCCEEDED and task.attempt and task.kind != "workflow":
             ref = AttemptRef(RunId(task.run), task.n, task.attempt)
             output = json.loads(task.output or "null")
-            if output not in self._ledger.outputs.get(ref, ()):
+            if output not in (BY_HAND, *self._ledger.outputs.get(ref, ())):
                 self._violate(f"the output of {name} is {output}, which attempt {task.attempt} did not give")
         if task.state is State.FAILED and task.cause == "lost" and json.loads(task.policy).get("on_lost") != "fail":
             self._violate(f"the task {name} failed because its worker was lost; it should have been placed anew")
         if task.state is State.FAILED and task.cause == "cancelled":
             self._violate(f"the task {name} failed as cancelled, and nobody cancelled it")
 
-    def _check_runs(self, runs: dict[str, tuple[Any, ...]], tasks: dict[tuple[str, int], TaskSeen]) -> None:
+    def _check_runs(self, runs: dict[str, RunSeen], tasks: dict[tuple[str, int], TaskSeen]) -> None:
         by_run: dict[str, dict[int, TaskSeen]] = defaultdict(dict)
         for task in tasks.values():
             by_run[task.run][task.n] = task
         keys = {(row[1], row[2]) for row in runs.values()}
         if len(keys) != len(runs):
             self._violate("two runs have one key")
-        for run, _, _, state, count, unfinished, failed, cancelled, finished_at, paused_at in runs.values():
+        for run, _, _, state, count, unfinished, failed, cancelled, finished_at, paused_at, *_ in runs.values():
             if state in FINAL_RUNS and paused_at is not None:
                 continue  # it is about to go on, in parts
             own = by_run[run]
+            if state == "accepted" and len(own) < count:
+                continue  # it is being written, in parts
             wanted = (
                 len(own),
                 sum(task.state not in FINAL for task in own.values()),
@@ -186,10 +181,18 @@ class Checks:
             if run not in self._damage.runs:
                 self._check_needs(run, own)
 
+    def _read_needs(self, run: str, own: dict[int, TaskSeen]) -> None:
+        """Read the edges of a run. A task that has begun stays as it is when a revision gives it other needs."""
+        query = "SELECT upstream, n, condition FROM needs WHERE run = ?"
+        needs = self._disk.connection.execute(query, (run,)).fetchall()
+        if run in self._needs:
+            self._overtaken[run] |= {n for _, n, _ in {*needs} ^ {*self._needs[run]} if own[n].parent is None}
+            self._overtaken[run] -= {n for n, task in own.items() if task.state is State.WAITING and task.unmet}
+        if own:
+            self._needs[run] = needs
+
     def _check_needs(self, run: str, own: dict[int, TaskSeen]) -> None:
-        if own and len(own) != self._known.get(run):  # items may follow one another
-            rows = self._disk.connection.execute("SELECT upstream, n, condition FROM needs WHERE run = ?", (run,))
-            self._needs[run], self._known[run] = rows.fetchall(), len(own)
+        self._read_needs(run, own)
         maps = self._check_maps(run, own)
         edges: dict[int, list[str | None]] = defaultdict(list)
         chained: dict[int, str | None] = {}  # what a map says that another one follows, if it never had items
@@ -197,6 +200,8 @@ class Checks:
             need = own[upstream]
             if condition == "each" and upstream in maps and need.state is not State.WAITING:  # else it finds others
                 edges[n].append("kept")
+                if need.state is State.SKIPPED and not maps[upstream]:  # its items are forgotten
+                    chained[n] = "void"
                 continue
             # Cancelling goes task by task; only a clean-up goes on then, and what follows an item.
             is_heard = own[n].cleans or need.parent is not None
@@ -210,7 +215,8 @@ class Checks:
             if run in self.reopened and task.n in halted:
                 continue  # what was cancelled before counts for what runs again, and what is being cancelled does not
             left_out = task.parent in maps and task.n not in maps[task.parent]  # its map has found other items since
-            if task.state is not State.CANCELLED and not left_out:
+            is_free = left_out or task.n in self._overtaken[run] or self._course.is_given(task)
+            if task.state is not State.CANCELLED and not is_free:
                 self._check_join(task, edges[task.n], chained.get(task.n))
 
     def _check_maps(self, run: str, own: dict[int, TaskSeen]) -> dict[int, range]:
@@ -222,13 +228,15 @@ class Checks:
             over = [task for task in items if task.state in FINAL]
             bad = [task for task in over if task.state not in (State.SUCCEEDED, State.SKIPPED)]
             name, state = f"{run}/{n}", own[n].state
-            if is_open != (state is State.DEFERRED):
+            may_ask = '"approve"' in own[n].policy and own[n].cause != "approved"  # again, before it has a new list
+            if is_open != (state is State.DEFERRED) and (is_open or not may_ask):
                 self._violate(f"the map {name} is {state}, and its items are {'open' if is_open else 'closed'}")
             if is_open and (made, ended, failed) != (len(items), len(over), len(bad)):
                 found = (len(items), len(over), len(bad))
                 self._violate(f"the map {name} counts {(made, ended, failed)} of its items, and has {found}")
             # What follows a map that fails fast gets as many items as that one has begun.
-            if state is State.SUCCEEDED and len(over) != (made if n in chained else size):
+            is_done = state is State.SUCCEEDED and not self._course.is_given(own[n])
+            if is_done and len(over) != (made if n in chained else size):
                 self._violate(f"the map {name} succeeded with {len(over)} of {size} items")
         return {n: range(first, first + size) for n, first, size, *_ in rows}
 
@@ -252,7 +260,8 @@ class Checks:
         if left and not early:
             self._violate(f"the task {name} ({join}) is {task.state} before what it needs: {edges}")
         fate = joining.fate(join, known)
-        if fate == "run" and chained in ("void", "broken"):
+        has_looked = task.state in FINAL - {State.FAILED}  # a delay comes first, and a person, who may reject it
+        if fate == "run" and chained in ("void", "broken") and has_looked:
             fate = "skip" if chained == "void" else "fail"
         allowed = {State.UPSTREAM_FAILED: "fail", State.SKIPPED: "skip" if task.cause in ("case", "need") else "run"}
         if fate != allowed.get(task.state, "run"):
@@ -275,6 +284,15 @@ class Checks:
         return sorted(
             {task.run for task in self._tasks.values() if task.state is State.UNREACHABLE and task.due_at is None}
         )
+
+    def asking(self) -> list[tuple[str, str]]:
+        """Name the tasks that wait for an answer, each with its run."""
+        return [(one.run, one.name) for one in self._tasks.values() if (one.state, one.message) == ("deferred", ASKS)]
+
+    def with_those_around(self, runs: set[str]) -> set[str]:
+        """Return these runs, those that they work for, and all that work for one of them."""
+        tops = {self._runs[run].parent or run for run in runs}
+        return {run.id for run in self._runs.values() if (run.parent or run.id) in tops}
 
     def state_of(self, run: str) -> str | None:
         row = self._runs.get(run)

@@ -1,20 +1,20 @@
-"""Those who submit, cancel and try again: by message with a reply, by message without one, and through the store."""
+"""Those who submit and intervene: by message with a reply, by message without one, and through the store."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import datetime
 from random import Random
 from typing import Any, Literal
 
 from simulation.broker import SimBroker
-from simulation.checks import Checks
+from simulation.checks import BY_HAND, Checks
 from simulation.store import SimStore
 from simulation.trace import Trace
 from warrener.broker import Message, Queue
-from warrener.errors import BrokerUnavailable, InvalidMessage, StoreRefused, StoreUnavailable
+from warrener.client.views.interventions import AddAsked, ChangeAsked
+from warrener.errors import BrokerUnavailable, Conflict, InvalidMessage, InvalidWorkflow, StoreRefused, StoreUnavailable
 from warrener.ids import RunId, RunKey, new_token
 from warrener.messages.hints import Wake
 from warrener.messages.keys import HEADER, SubmitKey
@@ -28,6 +28,10 @@ from warrener.store.restraints import Drain
 from warrener.values.json_text import compact
 from warrener.workflows.definition import Definition
 from warrener.workflows.submission import definition_row, make_run
+from warrener_services.gateway.accepting import checked
+from warrener_services.gateway.callers import HOLDER
+from warrener_services.gateway.gateway import Gateway
+from warrener_services.gateway.routes import revisions
 
 OWNER = "tester"
 _REPLIES = Queue("replies.client", exclusive=True)
@@ -38,10 +42,11 @@ class Client:
 
     def __init__(
         self, broker: SimBroker, store: SimStore, checks: Checks,
-        *, key: SubmitKey, rng: Random, trace: Trace, now: Callable[[], datetime], shards: int,
+        *, key: SubmitKey, rng: Random, trace: Trace, clock: Any, shards: int,
     ) -> None:  # fmt: skip
         self._broker, self._store, self._key, self._checks = broker, store, key, checks
-        self._rng, self._trace, self._now, self._shards = rng, trace, now, shards
+        self._rng, self._trace, self._now, self._shards = rng, trace, clock.now, shards
+        self._gateway = Gateway(store, broker, clock, rng, "gateway", shards=shards)
         self._answered = asyncio.Condition()
         self.confirmed: set[str] = set()
         """Keys of submissions that the broker confirmed, and that nobody repeats."""
@@ -148,6 +153,47 @@ class Client:
         else:
             self._checks.reopened.add(run)
             await self.intend(run, "rerun", compact({"tasks": ["t0"], "cancel": self._rng.random() < 0.5}))
+
+    async def revise(self, key: str, what: Literal["change", "add", "skip"], task: str) -> None:
+        """Change the parameter of a run, add a task behind this one, or pass this one over."""
+        run, number = self._checks.accepted.get((OWNER, key)), self._rng.randrange(1, 10**6)
+        if run is None:
+            return
+        self._trace.add("client", what, run, task)
+        if what == "skip":
+            self._checks.reopened.add(run)
+            await self.intend(run, "skip", compact({"tasks": [task], "succeeded": number % 2 == 0, "output": BY_HAND}))
+            return
+        # The run may be over; nothing can follow a closing task; a person gives up when the store is away.
+        with suppress(Conflict, InvalidWorkflow, StoreUnavailable):
+            if what == "change":
+                await revisions.change(run, ChangeAsked(params={"p": number}), HOLDER, self._gateway)
+            else:
+                more = {f"more-{number}": {"call": {"function": "app.f"}, "needs": [task]}}
+                await revisions.add(run, AddAsked(workflow={"tasks": more}, reason=min(more)), HOLDER, self._gateway)
+
+    async def rescue(self, key: str, workflow: dict[str, Any]) -> None:
+        """Let a new run do the rest of one that ended badly."""
+        run, name = self._checks.accepted.get((OWNER, key)), RunKey(OWNER, f"{key}-rescued")
+        if run is None or self._checks.state_of(run) not in ("failed", "cancelled"):
+            return
+        self._trace.add("client", "rescue", run)
+        with suppress(Conflict, StoreUnavailable):
+            file = await revisions.rescue(run, self._gateway)
+            body = compact({"workflow": workflow, "owner": OWNER, "key": name.key, "rescue": file})
+            new = await checked(self._gateway, HOLDER, body.encode())
+            changes = Changes(definitions=[new.definition], new_runs=[*new.rows], wanted=[*new.wishes])
+            await self._write(lambda tx: tx.runs.known([name]) or tx.write(changes))
+            self._checks.was_accepted(OWNER, name.key, new.rows[0].id)
+
+    async def answer(self) -> None:
+        """Approve or reject the tasks that wait for a person, for ever; some answers come late, or twice."""
+        while True:
+            await asyncio.sleep(self._rng.uniform(2, 12))
+            for run, task in self._checks.asking():
+                what: What = "approve" if self._rng.random() < 0.8 else "reject"
+                self._trace.add("client", what, run, task)
+                await self.intend(run, what, compact({"tasks": [task]}))
 
     async def intend(self, run: str, what: What, detail: str | None = None) -> None:
         await self._write(lambda tx: tx.write(Changes(wanted=[Wish(RunId(run), what, self._now(), None, detail)])))

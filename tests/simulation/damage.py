@@ -26,7 +26,8 @@ class Damage:
     def __init__(self, disk: Disk, rng: Random, trace: Trace) -> None:
         self._disk, self._rng, self._trace = disk, rng, trace
         self._before: dict[tuple[str, int], tuple[str, Any, Any]] = {}  # the column, its value, and the damaged one
-        self._hurt: set[str] = set()
+        self.tasks: set[tuple[str, int]] = set()
+        """Those that were ever spoiled."""
 
     @property
     def runs(self) -> set[str]:
@@ -36,7 +37,7 @@ class Damage:
     def is_to_blame(self, event: Mapping[str, Any]) -> bool:
         """Tell whether a program speaks of a damaged row; it may know one for a while after the repair."""
         about = ("a row of the store cannot be worked with", "cannot work with a row")
-        return str(event["event"]).startswith(about) and any(run in str(event["row"]) for run in self._hurt)
+        return str(event["event"]).startswith(about) and any(run in str(event["row"]) for run, _ in self.tasks)
 
     def spoil(self) -> None:
         """Spoil a value of a task that is not final, if there is one."""
@@ -49,7 +50,7 @@ class Damage:
         found = self._disk.connection.execute(f"SELECT {column} FROM tasks WHERE run = ? AND n = ?", (run, n))
         was, damaged = found.fetchone()[0], self._rng.choice(_SPOILED[column])
         self._before[run, n] = column, was, damaged
-        self._hurt.add(run)
+        self.tasks.add((run, n))
         self._trace.add("disk", "spoils", f"{run}/{n}", column)
         self._replace(run, n, column, was, damaged)
 

@@ -89,6 +89,12 @@ class SimLoop(Threadless):
     def create_future(self) -> SimFuture:
         return SimFuture(loop=self)
 
+    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
+        """Do the work of a thread at once: a seed could not replay it."""
+        done = self.create_future()
+        done.set_result(func(*args))
+        return done
+
     def violate(self, sentence: str) -> None:
         """Note a broken promise; the loop ends before its next step."""
         if self.violation is None:

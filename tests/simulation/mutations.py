@@ -14,8 +14,11 @@ from warrener.messages.reports import Reports
 from warrener.states import HELD, Move, State
 from warrener.worker import endings
 from warrener.worker.owners.leases import Leases
+from warrener.workflows.throttles import Throttle
 from warrener_services.scheduler import engine
 from warrener_services.scheduler.acts import claims, heartbeats, reports
+from warrener_services.scheduler.acts.flow import intents, successors
+from warrener_services.scheduler.acts.placing import bodies
 from warrener_services.scheduler.loop.rounds import Rounds
 
 Patch = tuple[Any, str, Any]
@@ -142,6 +145,36 @@ def _catch_exceptions_only() -> Sequence[Patch]:
     return [(endings, "failed_by", failed_by)]
 
 
+def _add_nothing() -> Sequence[Patch]:
+    """Let a task succeed without the tasks that it adds."""
+    return [(reports, "add_tasks", lambda *_: "")]
+
+
+def _ask_nobody() -> Sequence[Patch]:
+    """Begin tasks that wait for a person."""
+    return [(successors, "may_begin", lambda *_: True)]
+
+
+def _throttle_nothing() -> Sequence[Patch]:
+    """Let all tasks of a run, and of a group, go on at once."""
+    return [(Throttle, "room", lambda self, row: float("inf"))]
+
+
+def _fail_at_checkpoints() -> Sequence[Patch]:
+    """Take it for a failure when a job asks to be continued."""
+    return [(reports, "asks_to_go_on", lambda *_: False)]
+
+
+def _grow_nothing() -> Sequence[Patch]:
+    """Give every try the timeout of the first one."""
+    return [(bodies, "_grows", lambda *_: False)]
+
+
+def _pass_nothing_over() -> Sequence[Patch]:
+    """Call a skip, or a rescue, done, and leave its tasks as they are."""
+    return [(intents, "_pass_over", lambda *_: None)]
+
+
 MUTATIONS: dict[str, Callable[[], Sequence[Patch]]] = {
     "grant-twice": _grant_twice,
     "apply-late-reports": _apply_late_reports,
@@ -154,6 +187,12 @@ MUTATIONS: dict[str, Callable[[], Sequence[Patch]]] = {
     "believe-strangers": _believe_strangers,
     "trust-every-row": _trust_every_row,
     "catch-exceptions-only": _catch_exceptions_only,
+    "add-nothing": _add_nothing,
+    "ask-nobody": _ask_nobody,
+    "throttle-nothing": _throttle_nothing,
+    "fail-at-checkpoints": _fail_at_checkpoints,
+    "grow-nothing": _grow_nothing,
+    "pass-nothing-over": _pass_nothing_over,
 }
 
 

@@ -24,6 +24,9 @@ T = TypeVar("T")
 BEGIN = datetime(2026, 1, 1, tzinfo=UTC)
 
 
+LIMITS = {"tape": 1, "seat:*": 3}
+
+
 class Disk:
     """The database itself. `connection` looks into it without going through the code under test."""
 
@@ -35,6 +38,12 @@ class Disk:
         self.up = True
         self.at_work = False
         """Whether a transaction is open. All use one connection, so none may be kept waiting within it."""
+
+    def set_limits(self) -> None:
+        """Let the work of a simulation have its limits."""
+        rows = [(name, most, "tester", "", 0) for name, most in LIMITS.items()]
+        self.connection.executemany("INSERT INTO limits VALUES (?, ?, ?, ?, ?)", rows)
+        self.connection.commit()
 
     def close(self) -> None:
         self.engine.dispose()

@@ -41,7 +41,7 @@ def simulate(*arguments: object) -> subprocess.CompletedProcess[str]:
     return subprocess.CompletedProcess(process.args, process.returncode, out, err)
 
 
-@pytest.mark.timeout(60 + 5 * SEEDS)
+@pytest.mark.timeout(300 + 5 * SEEDS)
 def test_every_promise_holds_under_every_fault():
     done = simulate("--first", FIRST, "--seeds", SEEDS)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -61,3 +61,11 @@ def test_a_broken_rule_is_found(mutation):
     done = simulate("--mutation", mutation, "--seeds", ENOUGH, "--stop-at", 1)
     assert done.returncode == 1, f"{ENOUGH} seeds did not find it\n{done.stdout}{done.stderr}"
     assert "replay" in done.stdout, done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "seed", [51249, 51261], ids=["a damaged map follows another", "a map opens with the last part of its run"]
+)
+def test_a_seed_that_once_found_a_fault_finds_none(seed: int) -> None:
+    assert "no violation" in simulate("--seed", seed).stdout

@@ -24,6 +24,8 @@ from warrener.messages.orders import Order
 from warrener.performer import Assignment
 from warrener.worker.kept.spool import MemorySpool, Spooled
 
+FAILING_EXIT, CONTINUE_EXIT = 3, 85
+
 AWAKE_S = 4.0
 """How long what is done inside a worker may go on after the worker was thawed.
 
@@ -55,8 +57,12 @@ class Ledger:
         self.claimed_starts: dict[AttemptRef, str] = {}
         self.outputs: dict[AttemptRef, list[Any]] = {}
         self.numbers = 0
+        self.on_order: Callable[[Order], None] = lambda order: None
+        """Hears of each order whose work begins."""
 
-    def begin(self, ref: AttemptRef, worker: str, life: Life | None, assignment: Assignment | None) -> Doing:
+    def begin(self, order: Order, worker: str, life: Life | None, assignment: Assignment | None) -> Doing:
+        self.on_order(order)
+        ref = order.ref
         doing = Doing(ref, worker, life, assignment)
         self._trace.add(worker, "begin", ref, "claimed" if doing.claimed else "direct")
         if doing.claimed:
@@ -75,11 +81,14 @@ class Ledger:
         if not self.doing[doing.ref.task]:
             del self.doing[doing.ref.task]
 
-    def output(self, ref: AttemptRef) -> dict[str, Any]:
+    def output(self, order: Order) -> dict[str, Any]:
         """Make an output that tells which performance it is of."""
         self.numbers += 1
-        output = {"attempt": str(ref), "v": self.numbers}
-        self.outputs.setdefault(ref, []).append(output)
+        output: dict[str, Any] = {"attempt": str(order.ref), "v": self.numbers}
+        if "adds" in order.body.get("args", ()):
+            names = ("a", "ab", "b", "")[self.numbers % 4]
+            output["tasks"] = {f"{order.task_name}-{name}": {"call": {"function": "app.f"}} for name in names}
+        self.outputs.setdefault(order.ref, []).append(output)
         return output
 
     def died(self, life: Life) -> None:
@@ -138,18 +147,22 @@ class Act:
             ends = "error"  # no exception of a job reaches its worker
         if ends == "hang" and order.timeout_s is None:
             ends = "well"
+        if order.body.get("checkpoint") and rng.random() < 0.4:
+            seconds, ends = seconds / 4, "saved"
         return cls(seconds if ends != "hang" else 1e6, ends, rng.choice((0.0, 0.0, 0.1, 2.0)))
 
 
 class InsidePerformer:
     """Performs calls and staging, inside the worker."""
 
+    leased = True
+
     def __init__(self, kind: Kind, worker: str, ledger: Ledger, rng: Random) -> None:
         self.kind, self._worker, self._ledger, self._rng = kind, worker, ledger, rng
 
     async def perform(self, assignment: Assignment) -> Any:
         act = Act.draw(self._rng, assignment.order)
-        doing = self._ledger.begin(assignment.ref, self._worker, LIFE.get(), assignment)
+        doing = self._ledger.begin(assignment.order, self._worker, LIFE.get(), assignment)
         what = "stopped"
         try:
             try:
@@ -159,14 +172,14 @@ class InsidePerformer:
                 raise
             what = act.ends
             if act.ends == "exit":
-                raise TaskFailed(Cause.EXIT, "it ended with code 3", exit_code=3)
+                raise TaskFailed(Cause.EXIT, "it ended with code 3", exit_code=FAILING_EXIT)
             if act.ends == "error":
                 raise ValueError("it raised")
             if act.ends == "wide":
                 wide = self._rng.choice(_WIDE)
                 raise wide
             assignment.log("stdout", f"{assignment.ref} is done\n")
-            return self._ledger.output(assignment.ref)
+            return self._ledger.output(assignment.order)
         finally:
             self._ledger.end(doing, what)
 
@@ -215,7 +228,7 @@ class Runners:
             job.ended = "lease"
             self.jobs[ref] = job
             return job
-        doing = self._ledger.begin(ref, self._worker, None, None)
+        doing = self._ledger.begin(order, self._worker, None, None)
         job = Job(order, assignment.token, assignment.boot, self._lease(assignment), doing, act)
         self.jobs[ref] = job
         self._later(act.seconds, lambda: self._end(job, act.ends))
@@ -264,7 +277,7 @@ class Runners:
             return
         job.ended = reason
         if reason == "well":
-            job.output = self._ledger.output(job.doing.ref)
+            job.output = self._ledger.output(job.order)
         self._ledger.end(job.doing, reason)
         waiters, self._waiters = self._waiters, []
         for waiter in waiters:
@@ -279,6 +292,7 @@ class JobPerformer:
     """Performs jobs under runners, as `job_submission` does."""
 
     kind = Kind.JOB
+    leased = True
 
     def __init__(self, runners: Runners, site: Site, loop: SimLoop, rng: Random) -> None:
         self._runners, self._site, self._loop, self._rng = runners, site, loop, rng
@@ -299,7 +313,9 @@ class JobPerformer:
             case "well":
                 return job.output
             case "exit":
-                raise TaskFailed(Cause.EXIT, "it ended with code 3", exit_code=3)
+                raise TaskFailed(Cause.EXIT, "it ended with code 3", exit_code=FAILING_EXIT)
+            case "saved":
+                raise TaskFailed(Cause.EXIT, "it has saved its state", exit_code=CONTINUE_EXIT)
             case "timeout":
                 raise TaskFailed(Cause.TIMEOUT, "it ran longer than its timeout")
             case "lease" | "not yours":

@@ -16,10 +16,12 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from random import Random
 from typing import Any
+from unittest.mock import patch
 
 import structlog
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from simulation import workflows
 from simulation.broker import OUTSIDE, Hub, SimBroker
 from simulation.checks import Checks
 from simulation.client import Client
@@ -30,7 +32,7 @@ from simulation.store import BEGIN, Disk, SimStore
 from simulation.trace import Trace
 from simulation.work import InsidePerformer, JobPerformer, Ledger, Runners, SimSpool
 from warrener.broker import Message
-from warrener.errors import BrokerUnavailable, InvalidWorkflow
+from warrener.errors import BrokerUnavailable
 from warrener.files.site import Site
 from warrener.ids import WorkerName, new_boot_id, new_token
 from warrener.kinds import Kind
@@ -38,12 +40,14 @@ from warrener.messages.hints import Members, MemberSeen
 from warrener.messages.keys import ClaimKey, Keys, OrderSigner, SubmitKey
 from warrener.messages.topology import CONTROL
 from warrener.messages.wire import encode
+from warrener.store.intents import EVERYTHING
 from warrener.worker.host.load import LoadThresholds, Sample
 from warrener.worker.identity import Identity
 from warrener.worker.life import Manners
 from warrener.worker.life import World as Around
 from warrener.worker.service import WorkerService
-from warrener.workflows.definition import Definition
+from warrener_services.gateway.submissions import checking
+from warrener_services.scheduler.acts import large_runs
 from warrener_services.scheduler.acts.flow import going_on, intents
 from warrener_services.scheduler.loop.service import SchedulerService
 from warrener_services.scheduler.tick.terms import Terms
@@ -112,6 +116,7 @@ class World:
         self.faults = Faults.draw(self.rng)
         self.shards = self.rng.choice((1, 2, 4))
         self.disk = Disk(self.shards)
+        self.disk.set_limits()
         self.ledger = Ledger(self.loop, self.trace)
         self.damage = Damage(self.disk, Random(f"damage {seed}"), self.trace)
         self.checks = Checks(self.loop, self.disk, self.ledger, self.trace, self.damage)
@@ -135,7 +140,7 @@ class World:
         violation: str | None = None
         asyncio.set_event_loop(self.loop)
         try:
-            with _parts(Random(f"parts {self.seed}")):
+            with _parts(Random(f"parts {self.seed}")), patch.object(checking, "_rng", Random(f"ids {self.seed}")):
                 self.loop.run_until_complete(self._story())
             if self.loop.violation is not None:
                 raise self.loop.violation
@@ -160,6 +165,7 @@ class World:
             self._start(program)
         client = self._admin = self._client()
         listening = asyncio.ensure_future(client.listen())
+        answering = asyncio.ensure_future(client.answer())
         self._plan_work(client)
         gossip = asyncio.ensure_future(self._gossip())
         self.loop.on_step = self._nemesis
@@ -177,7 +183,8 @@ class World:
         await self._until("left over", QUIET_WITHIN_S, self._left_over)
         gossip.cancel()
         listening.cancel()
-        await asyncio.wait([gossip, listening])
+        answering.cancel()
+        await asyncio.wait([gossip, listening, answering])
 
     async def _until(self, what: str, within_s: float, remaining: Callable[[], Any]) -> None:
         until_s = self.loop.now_s + within_s
@@ -188,8 +195,8 @@ class World:
 
     def _unhurt(self) -> list[str]:
         """Name what is not final although no row of it is damaged."""
-        held, hurt = self.checks.held(), self.damage.runs
-        return [run for run in self.checks.unfinished() if run.split()[0] not in {*held, *hurt}]
+        stuck = self.checks.with_those_around({*self.checks.held(), *self.damage.runs})
+        return [run for run in self.checks.unfinished() if run.split()[0] not in stuck]
 
     def _unknown(self, client: Client) -> list[str]:
         return sorted(key for key in client.confirmed if not self.checks.known("tester", key))
@@ -197,9 +204,10 @@ class World:
     def _ensure_final(self, client: Client) -> list[str]:
         left = self.checks.unfinished()
         for run in self.checks.held():
-            if run not in self._helped:
-                self._helped.add(run)  # `on_lost: hold` waits for a person: here is one
-                self._errand_tasks.append(asyncio.ensure_future(client.intend(run, "cancel")))
+            # `on_lost: hold` waits for a person: here is one. Only a second cancel ends a task that cleans up.
+            again = EVERYTHING if run in self._helped else None
+            self._helped.add(run)
+            self._errand_tasks.append(asyncio.ensure_future(client.intend(run, "cancel", again)))
         return left
 
     def _left_over(self) -> dict[str, Any]:
@@ -272,7 +280,7 @@ class World:
         life = Life("client")
         return Client(
             self.hub.connect(life), self._store(rng), self.checks, key=_KEYS.submit, rng=rng, trace=self.trace,
-            now=SimClock(self.loop, timedelta()).now, shards=self.shards,
+            clock=SimClock(self.loop, timedelta()), shards=self.shards,
         )  # fmt: skip
 
     def _store(self, rng: Random) -> SimStore:
@@ -284,7 +292,7 @@ class World:
         rng = self.rng
         number = 0
         for _ in range(rng.randint(2, 5)):
-            workflow = self._workflow()
+            workflow = workflows.workflow(rng)
             keys = [f"key-{number + n}" for n in range(rng.choice((1, 1, 2)))]
             number += len(keys)
             errand = self._errand(client, workflow, keys, rng.uniform(0, 40))
@@ -293,10 +301,13 @@ class World:
     async def _errand(self, client: Client, workflow: dict[str, Any], keys: list[str], after_s: float) -> None:
         rng = self.rng
         cancel_after_s = rng.choice((None, None, None, 0.5, 5.0, 20.0, 40.0))
-        retry_after_s = rng.choice((None, None, 60.0))
+        retry_after_s = rng.choice((None, None, 20.0, 60.0))
         ways = rng.choice((["reply"], ["store"], ["blind"], ["reply", "reply"], ["store", "reply"]))
         await asyncio.sleep(after_s)
         await asyncio.gather(*(client.submit(workflow, keys, way) for way in ways))
+        for _ in range(rng.choice((0, 0, 1, 2))):
+            await asyncio.sleep(rng.choice((0.2, 1.0, 4.0)))
+            await client.revise(keys[-1], rng.choice(("change", "add", "skip")), rng.choice([*workflow["tasks"]]))
         if cancel_after_s is not None:
             await asyncio.sleep(cancel_after_s)
             await client.cancel(keys[0], rng.choice(("store", "message")))
@@ -305,88 +316,13 @@ class World:
             await client.intervene(keys[0], rng.choice(("rerun", "pause", "pause")))
         if retry_after_s is not None:
             await asyncio.sleep(retry_after_s)
-            await client.retry(keys[0])
-
-    def _workflow(self) -> dict[str, Any]:
-        """Draw a workflow; every other one has branches."""
-        rng = self.rng
-        names = [f"t{n}" for n in range(rng.randint(1, 5))]
-        branched = rng.random() < 0.5
-        while True:
-            tasks: dict[str, Any] = {}
-            for name in names:
-                tasks[name] = self._branch(tasks) if branched else self._task(list(tasks))
-            workflow = {"workflow": "sim", "version": "1", "tasks": tasks}
-            if branched:
-                workflow["on_failure"] = rng.choice(("continue", "continue", "stop", "fail_fast"))
-            for what in ("cleanup", "undo"):
-                if branched and rng.random() < 0.25:
-                    tasks[what] = {**self._task([]), what: {"of": rng.choice(names)}}
-            if branched and rng.random() < 0.4:
-                tasks["end"], workflow["finally"] = self._task([]), ["end"]
-            with contextlib.suppress(InvalidWorkflow):  # a join that would always be skipped
-                Definition.parse(workflow)
-                return workflow
-
-    def _branch(self, earlier: dict[str, Any]) -> dict[str, Any]:
-        """Draw a task that may go its own way: by conditions of its edges, its join, its own condition."""
-        rng = self.rng
-        needs = [self._edge(name, earlier[name]) for name in earlier if rng.random() < 0.5]
-        states = [f"(tasks.{need['task']}.state == 'succeeded')" for need in needs]
-        task = self._task([])
-        if rng.random() < 0.2:
-            task = {"switch": {"cases": {rng.choice([*states, "run.id < 'h'"]): "one"}, "default": "two"}}
-        if needs:
-            task |= {"needs": needs, "join": rng.choice(["all_succeeded", "none_failed", "any", "all_done"])}
-            task["recovers"] = rng.random() < 0.5 and any(need.get("on") in ("failed", "done") for need in needs)
-        if rng.random() < 0.2:
-            task["when"] = rng.choice([*states, "run.id > 'h'"])
-        if rng.random() < 0.2 and "switch" not in task:
-            task["for_each"] = {
-                "over": [*range(rng.choice((0, 1, 3, 7)))], "tolerate": rng.choice((0, 1, "50%")),
-                "max_parallel": rng.choice((1, 2, 9)), "on_failure": rng.choice(("wait", "fail_fast")),
-            }  # fmt: skip
-        elif rng.random() < 0.15 and "switch" not in task:
-            until = rng.choice(({}, {"until": "output.v > iteration"}, {"until": "iteration == 2"}))
-            task["repeat"] = {"max": rng.choice((1, 2, 3)), "delay": rng.choice(("0s", "2s")), **until}
-        if rng.random() < 0.1:
-            task["delay"] = rng.choice(("100ms", "7s"))
-        return task | ({"allow_failure": True} if rng.random() < 0.1 else {})
-
-    def _edge(self, name: str, task: dict[str, Any]) -> dict[str, Any]:
-        if "switch" in task and self.rng.random() < 0.8:
-            return {"task": name, "case": self.rng.choice(("one", "two"))}
-        if self.rng.random() < 0.2:
-            return {"task": name, "each": True}  # if it is a map; else the workflow is drawn anew
-        return {"task": name, "on": self.rng.choice(("succeeded", "succeeded", "failed", "done", "skipped"))}
-
-    def _task(self, earlier: list[str]) -> dict[str, Any]:
-        rng = self.rng
-        needs = [name for name in earlier if rng.random() < 0.3]
-        task: dict[str, Any] = {"needs": needs} if needs else {}
-        match rng.choice(("job", "job", "call", "call", "once", "stage")):
-            case "job":
-                task["job"] = {"argv": ["true", *(f"{{{{ tasks.{name}.output.v }}}}" for name in needs)]}
-            case "stage":
-                task["stage"] = [{"from": "file:/tmp/x", "to": "x"}]
-            case kind:
-                args = {name: f"{{{{ tasks.{name}.output.v }}}}" for name in needs}
-                task["call"] = {"function": "app.f", "args": args} | ({"once": True} if kind == "once" else {})
-        if rng.random() < 0.5:
-            task["retry"] = {"count": rng.randint(1, 3), "delay": rng.choice(("100ms", "3s"))}
-        if rng.random() < 0.4:
-            task["timeout"] = rng.choice(("1s", "6s", "20s"))
-        if rng.random() < 0.2:
-            task["lease"] = rng.choice(("9s", "40s"))
-        if rng.random() < 0.2:
-            task["weight"] = 2
-        if rng.random() < 0.3:
-            task["priority"] = rng.randint(0, 9)
-        if rng.random() < 0.2:
-            task["on_lost"] = rng.choice(("hold", "fail"))
-        if rng.random() < 0.1:
-            task["grace"] = "5s"
-        return task
+            match rng.choice(("retry", "retry", "rescue", "rescue", "skip")):
+                case "retry":
+                    await client.retry(keys[0])
+                case "rescue":
+                    await client.rescue(keys[0], workflow)
+                case _:
+                    await client.revise(keys[0], "skip", rng.choice([*workflow["tasks"]]))
 
     # ── the nemesis ──────────────────────────────────────────────────────────────────────────────────────────
 
@@ -603,14 +539,14 @@ class World:
 
 @contextmanager
 def _parts(rng: Random) -> Iterator[None]:
-    """Perhaps let every run that has ended go on as if it were a large one, in parts of one or two tasks."""
-    before = intents.LARGE_TASKS, going_on.PART_TASKS
-    try:
+    """Perhaps write every run as if it were a large one, in parts of one or two tasks: new, or when it goes on."""
+    with contextlib.ExitStack() as patches:
         if rng.random() < 0.5:
-            intents.LARGE_TASKS, going_on.PART_TASKS = 0, rng.choice((1, 2))
+            patches.enter_context(patch.object(intents, "LARGE_TASKS", 0))
+            patches.enter_context(patch.object(going_on, "PART_TASKS", rng.choice((1, 2))))
+        if rng.random() < 0.25:
+            patches.enter_context(patch.multiple(large_runs, LARGE_TASKS=0, PART_ROWS=rng.choice((1, 2))))
         yield
-    finally:
-        intents.LARGE_TASKS, going_on.PART_TASKS = before
 
 
 def _told(error: BaseException | None) -> str:

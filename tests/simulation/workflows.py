@@ -1,0 +1,140 @@
+"""The workflows of a seed: plain graphs, and such with everything that can decide about their course."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from random import Random
+from typing import Any
+
+from simulation.work import CONTINUE_EXIT, FAILING_EXIT
+from warrener.errors import InvalidWorkflow
+from warrener.workflows.definition import Definition
+
+_APPROVALS = (True, True, {"timeout": "6s"}, {"timeout": "6s", "default": "approve"})
+
+
+def workflow(rng: Random) -> dict[str, Any]:
+    """Draw a workflow; two in three have branches."""
+    names = [f"t{n}" for n in range(rng.randint(1, 5))]
+    draw = _branched if rng.random() < 2 / 3 else _plain
+    while True:
+        drawn = {"workflow": "sim", "version": "1", **draw(rng, names)}
+        with suppress(InvalidWorkflow):  # such as a join that would always be skipped
+            Definition.parse(drawn)
+            return drawn
+
+
+def _plain(rng: Random, names: list[str]) -> dict[str, Any]:
+    return {"params": {"p": 0}, "tasks": {name: _task(rng, names[:n]) for n, name in enumerate(names)}}
+
+
+def _branched(rng: Random, names: list[str]) -> dict[str, Any]:
+    tasks: dict[str, Any] = {}
+    for name in names:
+        tasks[name] = _branch(rng, tasks)
+    top: dict[str, Any] = {"params": {"p": 0}, "on_failure": rng.choice(("continue", "continue", "stop", "fail_fast"))}
+    if any("workflow" in task for task in tasks.values()):
+        top["workflows"] = {"inner": _plain(rng, names[:2])}
+    if rng.random() < 0.2:
+        top["max_parallel"] = rng.choice((1, 2, 3))
+    if rng.random() < 0.2:
+        top["groups"] = {"g": {"max": rng.choice((1, 2))}}
+        for task in tasks.values():
+            task.update({"group": "g"} if "switch" not in task and rng.random() < 0.7 else {})
+    for what in ("cleanup", "undo"):
+        if rng.random() < 0.25:
+            tasks[what] = {**_task(rng, []), what: {"of": rng.choice(names)}}
+    if rng.random() < 0.4:
+        tasks["end"], top["finally"] = _task(rng, []), ["end"]
+    return {**top, "tasks": tasks}
+
+
+def _branch(rng: Random, earlier: dict[str, Any]) -> dict[str, Any]:
+    """Draw a task that may go its own way: by conditions of its edges, its join, its own condition."""
+    needs = [_edge(rng, name, earlier[name]) for name in earlier if rng.random() < 0.5]
+    states = [f"(tasks.{need['task']}.state == 'succeeded')" for need in needs]
+    task = _work(rng)
+    if rng.random() < 0.15:
+        task = {"switch": {"cases": {rng.choice([*states, "run.id < 'h'"]): "one"}, "default": "two"}}
+    if needs:
+        task |= {"needs": needs, "join": rng.choice(["all_succeeded", "none_failed", "any", "all_done"])}
+        task["recovers"] = rng.random() < 0.5 and any(need.get("on") in ("failed", "done") for need in needs)
+    if rng.random() < 0.2:
+        task["when"] = rng.choice([*states, "run.id > 'h'"])
+    if rng.random() < 0.1:
+        task["delay"] = rng.choice(("100ms", "7s"))
+    return task | ({"allow_failure": True} if rng.random() < 0.1 else {})
+
+
+def _work(rng: Random) -> dict[str, Any]:
+    """Draw what a task does, and how often."""
+    task = _task(rng, [])
+    if rng.random() < 0.15:
+        task = {"workflow": "inner", "retry": {"count": rng.choice((0, 1)), "delay": "1s"}}
+    if "job" in task and rng.random() < 0.3:
+        task["abort_on"] = {"exit": rng.choice((0, FAILING_EXIT)), "as": rng.choice(("failed", "succeeded"))}
+    if rng.random() < 0.12:
+        task["approve"] = rng.choice(_APPROVALS)
+    if "call" in task and rng.random() < 0.3:
+        task["adds"] = task["call"]["args"]["adds"] = True
+    elif rng.random() < 0.25:
+        task["for_each"] = {
+            "over": [*range(rng.choice((0, 1, 3, 2 if "workflow" in task else 7)))],
+            "tolerate": rng.choice((0, 1, "50%")), "max_parallel": rng.choice((1, 2, 9)),
+            "on_failure": rng.choice(("wait", "fail_fast")), **rng.choice(({}, {}, {"batch": 2}, {"batch": 3})),
+        }  # fmt: skip
+        if "call" in task:
+            task["call"]["args"]["item"] = "{{ item }}"
+    elif rng.random() < 0.15:
+        until = rng.choice(({}, {"until": "output.v > iteration"}, {"until": "iteration == 2"}))
+        task["repeat"] = {"max": rng.choice((1, 2, 3)), "delay": rng.choice(("0s", "2s")), **until}
+    return task
+
+
+def _edge(rng: Random, name: str, task: dict[str, Any]) -> dict[str, Any]:
+    if "switch" in task and rng.random() < 0.8:
+        return {"task": name, "case": rng.choice(("one", "two"))}
+    if "adds" in task and rng.random() < 0.6:
+        return {"task": name, "with_added": True}
+    if rng.random() < 0.2:
+        return {"task": name, "each": True}  # if it is a map; else the workflow is drawn anew
+    return {"task": name, "on": rng.choice(("succeeded", "succeeded", "failed", "done", "skipped"))}
+
+
+def _task(rng: Random, earlier: list[str]) -> dict[str, Any]:
+    needs = [name for name in earlier if rng.random() < 0.3]
+    task: dict[str, Any] = {"needs": needs} if needs else {}
+    match rng.choice(("job", "job", "call", "call", "once", "stage")):
+        case "job":
+            task["job"] = {"argv": ["true", *(f"{{{{ tasks.{name}.output.v }}}}" for name in needs)]}
+            if rng.random() < 0.2:
+                task["job"]["checkpoint"] = {"signal": "USR1", "exit": CONTINUE_EXIT}
+        case "stage":
+            task["stage"] = [{"from": "file:/tmp/x", "to": "x"}]
+        case kind:
+            args = {name: f"{{{{ tasks.{name}.output.v }}}}" for name in needs} | {"p": "{{ params.p }}"}
+            task["call"] = {"function": "app.f", "args": args} | ({"once": True} if kind == "once" else {})
+    return task | _policy(rng)
+
+
+def _policy(rng: Random) -> dict[str, Any]:
+    task: dict[str, Any] = {}
+    if rng.random() < 0.5:
+        task["retry"] = {"count": rng.randint(1, 3), "delay": rng.choice(("100ms", "3s"))}
+    if rng.random() < 0.4:
+        task["timeout"] = rng.choice(("1s", "6s", "20s"))
+        if "retry" in task and rng.random() < 0.5:
+            task["retry"]["grow"] = {"timeout": "2x", "max": "30s"}
+    if rng.random() < 0.2:
+        task["lease"] = rng.choice(("9s", "40s"))
+    if rng.random() < 0.2:
+        task["weight"] = 2
+    if rng.random() < 0.3:
+        task["priority"] = rng.randint(0, 9)
+    if rng.random() < 0.2:
+        task["on_lost"] = rng.choice(("hold", "fail"))
+    if rng.random() < 0.1:
+        task["grace"] = "5s"
+    if rng.random() < 0.2:
+        task["limits"] = rng.choice(("tape", "seat:a", ["tape", {"name": "seat:b", "weight": 2}]))
+    return task
