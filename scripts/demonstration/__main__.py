@@ -26,7 +26,7 @@ def main() -> int:
     place = CHECKOUT / ".warrener" / "demo"
     place.mkdir(parents=True, exist_ok=True)
     shutil.rmtree(place / "results", ignore_errors=True)
-    deployment = _fleet if "--fleet" in sys.argv[1:] else _embedded
+    deployment = {"--fleet": _fleet, "--slurm": _slurm}.get("".join(sys.argv[1:]), _embedded)
     try:
         with deployment(place) as settings:
             code = _show(settings)
@@ -50,13 +50,14 @@ def _show(settings: Mapping[str, str]) -> int:
 
 
 @contextmanager
-def _embedded(place: Path) -> Iterator[Mapping[str, str]]:
-    """Run `warrener up`, everything in one process."""
+def _embedded(place: Path, more: Mapping[str, str] | None = None) -> Iterator[Mapping[str, str]]:
+    """Run `warrener up`, everything in one process, with more settings."""
     with tempfile.TemporaryDirectory(prefix="warrener-demo-") as state:
         settings = {
             "WARRENER_STATE": state,
             "WARRENER_STAGE_ROOTS": str(place),
             "WARRENER_SITE_ROOT": str(place / "site"),
+            **(more or {}),
         }
         up = Process.start("warrener up", [*WARRENER, "up"], log=place / "up.log", env=settings, cwd=place)
         try:
@@ -66,6 +67,24 @@ def _embedded(place: Path) -> Iterator[Mapping[str, str]]:
             yield settings
         finally:
             up.stop()
+
+
+@contextmanager
+def _slurm(place: Path) -> Iterator[Mapping[str, str]]:
+    """Run `warrener up` with jobs by Slurm, and show them there at the end."""
+    from trials.servers.slurm import SlurmServer
+
+    with tempfile.TemporaryDirectory(prefix="warrener-slurm-") as folder:
+        Path(folder).chmod(0o755)  # the nodes' jobs may belong to others
+        slurm = SlurmServer(Path(folder))
+        print("Bringing up Slurm, private to this demonstration")
+        try:
+            slurm.start()
+            with _embedded(place, {**slurm.env, "WARRENER_BATCH_SYSTEM": "slurm"}) as settings:
+                yield settings
+                print(f"\n$ squeue --states=all\n{slurm.run('squeue', '--states=all')}")
+        finally:
+            slurm.stop()
 
 
 @contextmanager

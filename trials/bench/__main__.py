@@ -18,14 +18,19 @@ from warrener.runtime.serve import loop_factory
 from .makespan import APP, makespans, read_replays
 from .measures import MEASURES, TIMED
 from .places import place
+from .site import site
 from .soak import soak
 from .submitting import Way, submit
+from .transfer import transfer
 
-TASKS = {"waiting": 100_000, "large": 100_000, "facebook": 10_000, "submit": 3_000}
+SITE = "site"
+TASKS = {"waiting": 100_000, "large": 100_000, "facebook": 10_000, "submit": 3_000, "jobs": 1_000, SITE: 10_000}
 SECONDS = {"facebook": 60.0, "ramp": 30.0}
 
 MAKESPAN = "makespan"
 _MAKESPAN = "Replays of executions in WfFormat, against list scheduling without overhead; a line for each FILE."
+
+_FILES = 10_000
 
 _MOST_A_SECOND = 1000
 
@@ -49,7 +54,8 @@ def main() -> int:
         tempfile.TemporaryDirectory(prefix="warrener-bench-") as folder,
         asyncio.Runner(loop_factory=loop_factory()) as runner,  # the loop that the programs run on
     ):
-        runner.run({MAKESPAN: _makespans, SOAK: _soak}.get(options.name, _measure)(options, Path(folder)))
+        special = {MAKESPAN: _makespans, SITE: _site, SOAK: _soak, transfer.__name__: _transfer}
+        runner.run(special.get(options.name, _measure)(options, Path(folder)))
     return 0
 
 
@@ -79,12 +85,22 @@ async def _makespans(options: argparse.Namespace, folder: Path) -> None:
         await makespans(running, replays, lambda figures: _tell(options, figures))
 
 
+async def _site(options: argparse.Namespace, folder: Path) -> None:
+    async with asyncio.timeout(options.timeout):
+        print(json.dumps({"bench": SITE, **await site(options.tasks or TASKS[SITE], folder)}), flush=True)
+
+
 async def _soak(options: argparse.Namespace, folder: Path) -> None:
     _tell(options, await soak(options.on, folder, options.minutes, options.rate))
 
 
+async def _transfer(options: argparse.Namespace, folder: Path) -> None:
+    async with asyncio.timeout(options.timeout):
+        _tell(options, await transfer(folder, options.tasks or _FILES))
+
+
 def _options() -> argparse.Namespace:
-    documented = {**MEASURES, **TIMED, submit.__name__: submit}
+    documented = {**MEASURES, **TIMED, submit.__name__: submit, SITE: site, transfer.__name__: transfer}
     lines = [f"  {name:<12} {(measure.__doc__ or '').splitlines()[0]}" for name, measure in documented.items()]
     lines += [f"  {MAKESPAN:<12} {_MAKESPAN}", f"  {SOAK:<12} {_SOAK}"]
     parser = argparse.ArgumentParser(
@@ -112,7 +128,8 @@ def _options() -> argparse.Namespace:
         "--tasks",
         type=int,
         default=0,
-        help="how many at most (default 20,000; waiting and large 100,000; facebook 10,000; submit 3,000)",
+        help="how many at most (default 20,000; waiting and large 100,000; facebook 10,000; submit 3,000; jobs 1,000);"
+        " transfer: how many small files (default 10,000)",
     )
     parser.add_argument(
         "--seconds", "--step-seconds", type=float, default=0,

@@ -13,7 +13,7 @@ import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from statistics import median
 
@@ -57,12 +57,19 @@ def compared(here: Sequence[Lines], there: Sequence[Lines]) -> list[dict[str, ob
 
 def _medians(lines: Sequence[Mapping[str, object]]) -> dict[str, float]:
     """Return the median of every figure that all rounds have."""
-    figures = [
-        {name: value for name, value in line.items() if isinstance(value, (int, float)) and not isinstance(value, bool)}
-        for line in lines
-    ]
+    figures = [dict(_figures(line)) for line in lines]
     shared = [name for name in figures[0] if all(name in one for one in figures)]
     return {name: round(median(one[name] for one in figures), 3) for name in shared}
+
+
+def _figures(line: Mapping[str, object], prefix: str = "") -> Iterator[tuple[str, float]]:
+    """Yield the numbers of a line, and those of the points of its curves, such as `curve.0.start_s`."""
+    for name, value in line.items():
+        if isinstance(value, (int, float)) and not isinstance(value, bool):
+            yield prefix + name, value
+        for place, point in enumerate(value if isinstance(value, list) else ()):
+            if isinstance(point, dict):
+                yield from _figures(point, f"{name}.{place}.")
 
 
 def _measured(library: Path, measure: Path, bench: Sequence[str]) -> Lines:

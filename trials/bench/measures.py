@@ -13,6 +13,7 @@ from warrener.messages.submissions import RunRequest
 
 from .facebook import facebook
 from .flood import flood
+from .jobs import jobs
 from .large import large
 from .places import Place, calls
 from .ramp import ramp
@@ -143,6 +144,7 @@ async def branches(place: Place, tasks: int) -> dict[str, float]:
 Measure = Callable[[Place, int], Awaitable[Mapping[str, object]]]
 MEASURES: dict[str, Measure] = {measure.__name__: measure for measure in (throughput, latency, chain, fan, schedulers)}
 MEASURES |= {"map": items, "branches": branches, "urgent": urgent, "waiting": waiting, "flood": flood, "large": large}
+MEASURES["jobs"] = jobs
 
 Timed = Callable[[Place, int, float], Awaitable[Mapping[str, object]]]
 TIMED: dict[str, Timed] = {"facebook": facebook, "ramp": ramp}

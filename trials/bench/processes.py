@@ -16,8 +16,18 @@ _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 def cpu_s(pid: int) -> float:
     """Return the CPU time that a process has used, without its children."""
+    return _ticks(pid, 11) / _TICKS_A_SECOND
+
+
+def cpu_s_of_ended(pid: int) -> float:
+    """Return the CPU time of the children that a process has waited for, with all that those have waited for."""
+    return _ticks(pid, 13) / _TICKS_A_SECOND
+
+
+def _ticks(pid: int, field: int) -> int:
+    """Add a time in user mode, which stands in this field, and the one in the kernel, which follows it."""
     fields = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / _TICKS_A_SECOND
+    return int(fields[field]) + int(fields[field + 1])
 
 
 def cpu_s_of_servers() -> Iterator[tuple[str, float]]:

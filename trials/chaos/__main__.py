@@ -15,7 +15,14 @@ from trials.servers.process import FleetError
 from warrener.runtime.logs import configure_logs
 
 from .campaign import Options, carry_out
+from .campaigns import batch, keepers
 from .plans import PLANS
+
+_OF_THEIR_OWN = {
+    "batch": (batch.carry_out, batch.WHAT, batch.MINUTES),
+    "keepers": (keepers.carry_out, keepers.WHAT, keepers.MINUTES),
+}
+"""The campaigns with a deployment of their own."""
 
 
 def main() -> int:
@@ -39,7 +46,12 @@ def _campaign(options: argparse.Namespace) -> int:
         lease_s=options.lease, serf=not options.without_serf,
     )  # fmt: skip
     try:
-        verdict = asyncio.run(carry_out(options.campaign, PLANS[options.campaign], folder, told))
+        campaign = (
+            _OF_THEIR_OWN[options.campaign][0](folder, told)
+            if options.campaign in _OF_THEIR_OWN
+            else carry_out(options.campaign, PLANS[options.campaign], folder, told)
+        )
+        verdict = asyncio.run(campaign)
     except KeyboardInterrupt:
         print(f"chaos: stopped; nothing was audited. The history so far is in {folder}", file=sys.stderr)
         return 130
@@ -61,8 +73,10 @@ def _options() -> argparse.Namespace:
         " the machine.",
     )
     campaigns = parser.add_subparsers(dest="campaign", required=True, metavar="campaign")
-    for name, plan in PLANS.items():
-        one = campaigns.add_parser(name, help=f"{plan.what} (about {plan.minutes:g} min)", description=plan.what)
+    whats = {name: (plan.what, plan.minutes) for name, plan in PLANS.items()}
+    whats |= {name: (what, minutes) for name, (_, what, minutes) in _OF_THEIR_OWN.items()}
+    for name, (what, minutes) in whats.items():
+        one = campaigns.add_parser(name, help=f"{what} (about {minutes:g} min)", description=what)
         one.add_argument("--trials", type=int, help="how many; each campaign has its own default")
         one.add_argument("--seed", type=int, default=1, help="of load and faults (default 1)")
         one.add_argument("--short", action="store_true", help="a few trials, to see that all of it works")

@@ -7,16 +7,16 @@ from collections.abc import Iterator
 from trials.load.requests import Load, Request
 
 from .campaign import Options, Plan
-from .clocks import clock, wrong_clocks
+from .campaigns.clocks import clock, wrong_clocks
+from .campaigns.gossips import gossip
+from .campaigns.hardships import disk, mixed, small_disks
+from .campaigns.hostile import hostile
+from .campaigns.machines import freezes, hosts
+from .campaigns.messages import messages
+from .campaigns.networks import loss, partitions
+from .campaigns.programs import kills
+from .campaigns.servers import broker, database, rebuild
 from .deployment import QUICK
-from .gossips import gossip
-from .hardships import disk, mixed, small_disks
-from .hostile import hostile
-from .machines import freezes, hosts
-from .messages import messages
-from .networks import loss, partitions
-from .programs import kills
-from .servers import broker, database, rebuild
 
 
 def _long(load: Load, options: Options) -> Iterator[Request]:

@@ -9,6 +9,7 @@ import signal
 import socket
 import time
 from pathlib import Path
+from typing import Any
 
 from trials.record.history import note
 from warrener import Worker
@@ -33,6 +34,12 @@ async def plain(n: int, seconds: float = 0.0) -> int:
     if seconds:
         await asyncio.sleep(seconds)
     return 2 * n
+
+
+@worker.function
+async def add(tasks: dict[str, Any]) -> dict[str, Any]:
+    """Return the output by which a task adds these tasks."""
+    return {"tasks": tasks}
 
 
 class Panic(BaseException):

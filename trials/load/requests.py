@@ -73,10 +73,16 @@ class Load:
             yield request if self._rng.random() < 0.7 else self.one("timed")
 
     def rude(self) -> Iterator[Request]:
-        """Yield runs as `mixed` does, and calls that block their loop or raise what is no Exception."""
+        """Yield runs as `mixed` does, jobs with files, and calls that block their loop or raise no Exception."""
         for request in self.mixed():
-            (flavour,) = self._rng.choices(("", "escapes", "blocks"), (85, 10, 5))
+            (flavour,) = self._rng.choices(("", "files", "escapes", "blocks"), (60, 25, 10, 5))
             yield self.one(flavour, fails=flavour == "escapes") if flavour else request
+
+    def winding(self) -> Iterator[Request]:
+        """Yield runs as `rude` does, and such with branches, added tasks, maps, inner runs, aborts and checkpoints."""
+        for request in self.rude():
+            (flavour,) = self._rng.choices(("", "branches", "grows", "halts", "parts"), (66, 6, 10, 6, 12))
+            yield self.one(flavour, fails=flavour == "halts") if flavour else request
 
     def hindered(self) -> Iterator[Request]:
         """Yield short jobs and calls that may fail for want of room."""

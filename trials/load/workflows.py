@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import shlex
 from functools import cache
+from pathlib import PurePath
 from typing import Any
 
 from trials.record.history import SHELL_START
@@ -42,13 +43,38 @@ def jobs(history: str) -> Definition:
 
 
 @cache
+def files(history: str) -> Definition:
+    """Two jobs, of which the second fails unless it has both files, and of the attempt whose result the store has."""
+    names = ["one", "two"]
+    made = 'read ONE <one; read TWO <two; [ "$ONE $TWO" = "$MADE $MADE" ] || exit 9; '
+    tasks = {
+        "first": _job(history, "echo $WARRENER_ATTEMPT | tee one >two; " + _RESULT, outputs=names),
+        "second": _last(history, made, inputs=names, env={"MADE": "{{ tasks.first.output }}"}),
+    }
+    return _defined("files", tasks)
+
+
+@cache
 def whole(history: str) -> Definition:
     """An environment without packages, a file that is staged from it, and the two jobs in it."""
-    source = "file:{{ tasks.python.output.path }}/pyvenv.cfg"
     tasks = _two_jobs(history, "[ -s data/file ] || exit 9; ", environment="python")
     tasks["first"]["needs"] = ["file"]
-    before = {"python": {"env": {"requirements": []}}, "file": {"stage": [{"from": source, "to": "data/file"}]}}
-    return _defined("whole", {**before, **tasks})
+    return _defined("whole", {**_environment_and_file(), **tasks})
+
+
+@cache
+def slurm(history: str) -> Definition:
+    """An experiment: an environment, a file staged from it, a job that works on the file, and its result staged out."""
+    works = "[ -s data/file ] || exit 9; mkdir -p results; cp data/file results/file; "
+    result = f"file:{PurePath(history).parent}/results/{{{{ run.id }}}}"
+    return _defined(
+        "slurm",
+        {
+            **_environment_and_file(),
+            "compute": {"needs": ["file"], **_last(history, works, inputs=["data/file"], outputs=["results"])},
+            "deliver": {"needs": ["compute"], "stage": [{"from": "results/file", "to": result}]},
+        },
+    )
 
 
 @cache
@@ -76,6 +102,54 @@ def maps(history: str) -> Definition:
         "last": _last(history, f'[ "$MADE" = "{_ITEMS}" ] || exit 9; ', env=made),
     }
     return _defined("maps", tasks)
+
+
+@cache
+def parts(history: str) -> Definition:
+    """A job that saves its state, and is continued. It fails unless its three parts run once each, and in turn."""
+    steps = '"$WARRENER_CHECKPOINT/steps-$WARRENER_ATTEMPT"'
+    saves = '[ -e "$WARRENER_CHECKPOINT/state" ] || { : >"$WARRENER_CHECKPOINT/state"; note end; exit 85; }; '
+    job = _job(
+        history, f"printf main >>{steps}; {saves}{_RESULT}", checkpoint={"signal": "USR1", "exit": 85},
+        before={"shell": f"printf before, >>{steps}"}, after={"shell": f'[ "$(cat {steps})" = before,main ]'},
+    )  # fmt: skip
+    return _defined("parts", {"first": job})
+
+
+@cache
+def grows(history: str) -> Definition:
+    """A call that adds a map of inner runs, and a job that follows all of them."""
+    more = {"each": {"for_each": [1, 2], "workflow": "inner"}}
+    tasks = {
+        "adds": {"adds": True, "call": {"function": "load.add", "args": {"tasks": more}}},
+        "last": {"needs": [{"task": "adds", "with_added": True}], **_last(history)},
+    }
+    return _defined("grows", tasks) | {"workflows": {"inner": {"tasks": {"t1": _plain(1)}}}}
+
+
+@cache
+def halts(history: str) -> Definition:
+    """A job whose exit code aborts the run, an inner run that ends only by that, and a closing call."""
+    tasks = {"first": {"abort_on": {"exit": 3}, **_last(history)}, "within": {"workflow": "inner"}, "t1": _plain(1)}
+    inner = {"tasks": {"t1": {"approve": True, **_plain(1)}}}
+    return _defined("halts", tasks) | {"workflows": {"inner": inner}, "finally": ["t1"]}
+
+
+@cache
+def asks(history: str) -> Definition:
+    """A job that waits for a person."""
+    return _defined("asks", {"first": {"approve": True, **_last(history)}})
+
+
+@cache
+def large(history: str) -> Definition:
+    """A job that may fail at first, and so many calls behind it that they are written in parts. Few of them run."""
+    first = _job(history, _RESULT + '[ "$WARRENER_ATTEMPT" -gt 1 ] || exit "$CODE"')
+    way = {"needs": ["first"], "switch": {"cases": {"params.n < 0": "most"}, "default": "few"}}
+    some = {
+        f"t{n}": {"needs": [{"task": "way", "case": "most" if n % 500 else "few"}], **_plain(n)} for n in range(5_000)
+    }
+    return _defined("large", {"first": first, "way": way, **some})
 
 
 @cache
@@ -111,7 +185,7 @@ def long(history: str, lease_s: float | None, call: bool) -> Definition:  # noqa
 @cache
 def many(tasks: int, gate: str) -> Definition:
     """So many calls that note nothing; they wait until the gate is there, if there is to be one."""
-    some: Definition = {f"t{n}": {"call": {"function": "load.plain", "args": {"n": n}}} for n in range(tasks)}
+    some: Definition = {f"t{n}": _plain(n) for n in range(tasks)}
     if gate:
         shell = f"until [ -e {shlex.quote(gate)} ]; do sleep 0.1; done; echo $WARRENER_ATTEMPT >$WARRENER_OUTPUT"
         some = {"gate": {"job": {"shell": shell}}} | {name: {**call, "needs": ["gate"]} for name, call in some.items()}
@@ -136,6 +210,11 @@ def _defined(name: str, tasks: Definition) -> Definition:
     return {"workflow": name, "params": _PARAMS, "tasks": tasks}
 
 
+def _environment_and_file() -> Definition:
+    source = "file:{{ tasks.python.output.path }}/pyvenv.cfg"
+    return {"python": {"env": {"requirements": []}}, "file": {"stage": [{"from": source, "to": "data/file"}]}}
+
+
 def _two_jobs(history: str, before: str = "", **within: Any) -> dict[str, Any]:
     return {
         "first": _job(history, before + _RESULT, **within),
@@ -151,6 +230,10 @@ def _last(history: str, before: str = "", **within: Any) -> dict[str, Any]:
 def _job(history: str, script: str, env: dict[str, str] | None = None, **within: Any) -> dict[str, Any]:
     known = {"HISTORY": history, "LONG": "{{ params.seconds }}", "CODE": "{{ params.code }}"}
     return {"job": {**within, "shell": SHELL_START + script, "env": known | (env or {})}}
+
+
+def _plain(n: int) -> dict[str, Any]:
+    return {"call": {"function": "load.plain", "args": {"n": n}}}
 
 
 def _call(n: str, task: str, history: str) -> dict[str, Any]:

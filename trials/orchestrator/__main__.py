@@ -49,7 +49,8 @@ async def _run(options: argparse.Namespace) -> Verdict:
         history.note("campaign", name="orchestrator", seed=options.seed, witness="events")
         history.path.chmod(0o666)  # jobs may run as somebody else
         seen_by_jobs = options.on != "settings" or options.history is not None
-        async with _deployment(options.on, folder) as (broker, settings):
+        where = "cluster" if options.shape == "slurm" and options.on != "settings" else options.on
+        async with _deployment(where, folder) as (broker, settings):
             key = read_submit_key(settings.keys_folder)
             owner = f"mock-{Random().randrange(10**9):09d}"  # a new campaign's runs are new, whatever the seed
             async with Orchestrator(broker, key, owner, Random()) as orchestrator:
@@ -87,6 +88,13 @@ async def _deployment(where: str, folder: Path) -> AsyncIterator[tuple[Broker, S
                 yield broker, settings
         finally:
             await asyncio.to_thread(fleet.__exit__, None, None, None)
+    elif where == "cluster":
+        from .cluster import cluster
+
+        async with cluster(folder, Random()) as fleet:
+            settings = Settings.read(state=fleet.state, broker=fleet.rabbitmq.url)
+            async with _connected(settings) as broker:
+                yield broker, settings
     else:
         settings = Settings.read()
         async with _connected(settings) as broker:
@@ -117,9 +125,11 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--seed", type=int, default=1, help="the same seed gives the same load")
     parser.add_argument("--timeout", type=float, default=300, help="seconds until what is open counts as lost")
     parser.add_argument(
-        "--shape", choices=("jobs", "whole", "branches", "maps"), default="jobs",
+        "--shape", choices=("jobs", "whole", "branches", "maps", "slurm"), default="jobs",
         help="what a run is: two jobs (the default); with an environment and a staged file before them; branches with"
-        " a failure that is made up for; or a job for each of eight items, and one that has all their results",
+        " a failure that is made up for; a job for each of eight items, and one that has all their results; or an"
+        " experiment on a cluster that is started for it: environment, file staged in, job by Slurm on a host behind"
+        " SSH, result staged out, while the worker there, its connection and Slurm's controller break down",
     )  # fmt: skip
     parser.add_argument(
         "--history", type=Path, metavar="PATH",

@@ -174,6 +174,9 @@ class _Judge:
         self._judge_end(key, run, row["state"], [*expected, "failed"] if poisoned else expected)
         for task in row["tasks"]:
             self._judge_task(run, task, row["n"])
+        outputs = {task[0]: task[4] for task in row["tasks"]}
+        if outputs.get("adds") and (missing := outputs["adds"]["tasks"].keys() - outputs.keys()):
+            found["lost"].append(f"{key}: run {run} does not have the added task {min(missing)}")
 
     def _judge_task(self, run: str, task: list[Any], n: int) -> None:
         found = self.verdict.found
@@ -188,7 +191,7 @@ class _Judge:
             return
         if kind == "job" and output != attempt:
             found["doubled"].append(f"{run}/{name}: attempt {attempt} has the result of attempt {output}")
-        if kind == "call" and output != _right(name, n):
+        if kind == "call" and name != "adds" and output != _right(name, n):
             found["unexpected"].append(f"{run}/{name} has the result {output}; {_right(name, n)} is right")
         if name in ("fourfold", "long") and kind == "call" and self._starts["call", run, name, 0] > attempt:
             times = self._starts["call", run, name, 0]

@@ -30,7 +30,10 @@ class Embedded:
 @asynccontextmanager
 async def embedded(state: Path, *, slots: int, apps: Sequence[Worker] = ()) -> AsyncIterator[Embedded]:
     """Run scheduler and workers, and the workers of these apps, until the context ends."""
-    settings = Settings.read(state=state, slots=slots, broker="memory://", store="", gossip="static://")
+    settings = Settings.read(
+        state=state, slots=slots, broker="memory://", store="", gossip="static://",
+        honour_load=False,  # it shares the machine with those who watch it
+    )  # fmt: skip
     state.mkdir(parents=True, exist_ok=True)
     make_keys(settings.keys_folder)
     broker = open_broker(settings.broker, name="embedded")

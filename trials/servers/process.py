@@ -194,7 +194,7 @@ def output_of(
     command: Sequence[str], *, what: str, env: Mapping[str, str] | None = None, cwd: Path | None = None
 ) -> str:
     """Run a command to its end and return what it prints; FleetError, with its complaint, if it fails."""
-    done = subprocess.run(command, env=env, cwd=cwd, capture_output=True, text=True, timeout=60, check=False)
+    done = subprocess.run(command, env=env, cwd=cwd, capture_output=True, text=True, timeout=180, check=False)
     if done.returncode:
         raise FleetError(f"{what} failed: {done.stderr.strip() or done.stdout.strip()}")
     return done.stdout

@@ -121,6 +121,10 @@ class Fleet:
             os.kill(program.pid, signal.SIGKILL)
             program.reap()
 
+    def signal(self, name: str, number: signal.Signals) -> None:
+        """Send a signal to a program and all that it has started."""
+        self._programs[name].send(number)
+
     def stop(self, name: str) -> None:
         self._programs[name].stop()
 

@@ -42,3 +42,8 @@ def test_a_commit_that_is_not_there_is_said_in_one_line(monkeypatch: pytest.Monk
     monkeypatch.setattr("sys.argv", ["bench", "latency", "--against-commit", "no-such-commit"])
     with pytest.raises(SystemExit, match="there is no commit no-such-commit"):
         main()
+
+
+def test_the_points_of_a_curve_are_compared_one_by_one() -> None:
+    here, there = ([[{"curve": [{"start_s": 1}, {"start_s": last}]}]] for last in (3, 2))
+    assert compared(here, there)[0]["ratios"] == {"curve.0.start_s": 1.0, "curve.1.start_s": 1.5}

@@ -10,10 +10,9 @@ import asyncio
 from pathlib import Path
 from random import Random
 
+from trials.chaos.campaign import Campaign
 from trials.record.history import now_s
 from trials.servers.hosts import Host
-
-from .campaign import Campaign
 
 FAKETIME = next(iter(Path("/usr/lib").glob("*/faketime/libfaketime.so.1")), None)
 _HOUR_S, _DAY_S = 3_600, 86_400

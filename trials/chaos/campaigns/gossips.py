@@ -10,13 +10,12 @@ from dataclasses import dataclass, field
 import aio_pika
 from aio_pika.abc import AbstractIncomingMessage
 
+from trials.chaos.campaign import Campaign
 from trials.servers.hosts import Host
 from warrener.messages.hints import Members, MemberSeen
 from warrener.messages.topology import CONTROL
 from warrener.messages.wire import decode, encode
 from warrener.serfrpc import SerfClient, SerfError
-
-from .campaign import Campaign
 
 _SEEN_WITHIN_S = 30.0
 

@@ -9,13 +9,13 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
 
+from trials.chaos.campaign import Campaign
 from trials.record.history import now_s
 from trials.servers.hosts import Host
 from warrener.files.site import Site
 from warrener.ids import WorkerName
 
 from . import servers
-from .campaign import Campaign
 from .programs import strike
 
 SMALL_DISK_BYTES = 4 * 1024 * 1024

@@ -13,20 +13,19 @@ from itertools import cycle, islice
 import aio_pika
 from aio_pika.abc import AbstractExchange
 
+from trials.chaos.campaign import Campaign
 from trials.load.clients import clients
 from trials.record.history import now_s
 from warrener.messages.submissions import RunRequest
 from warrener.messages.topology import CONTROL, PARKED, REPORTS
 
-from .campaign import Campaign
-
-_FOUND = 'own=/proc/$PPID/cwd; [ -f $own/lease ] && [ -f $own/note ] || exit 66; : >"$FOUND"; '
+_FOUND = 'own=/proc/$PPID/cwd; [ -f $own/lease ] && [ -f $own/spec ] || exit 66; : >"$FOUND"; '
 """A job finds its runner's folder by the runner itself, and leaves a mark that it did."""
 
 
 def _instead_of_files(put: str) -> str:
     """Return a script that puts something in the place of all files that a job was told of, or finds."""
-    files = "* output.json printed.1 command stop end.json"
+    files = "* output.json printed.1 stop end.json"
     spoil = f'for file in {files}; do rm -rf "$file"; {put}; done'
     return f'for folder in $own "$(dirname "$WARRENER_OUTPUT")"; do cd -P "$folder" && {spoil}; done; sleep 1'
 

@@ -7,10 +7,9 @@ import signal
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
+from trials.chaos.campaign import Campaign
 from trials.record.history import now_s
 from trials.servers.hosts import Host
-
-from .campaign import Campaign
 
 KNOWN_WITHIN_S, MAILED_WITHIN_S, ANEW_WITHIN_S = 15.0, 20.0, 40.0
 _OWNER_WAITS_S = 5.0

@@ -10,11 +10,10 @@ from datetime import UTC, datetime, timedelta
 import aio_pika
 from aio_pika.abc import AbstractChannel, AbstractIncomingMessage
 
+from trials.chaos.campaign import Campaign
 from warrener.messages.keys import HEADER, OrderSigner, read_keys
 from warrener.messages.orders import Orders
 from warrener.messages.topology import CONTROL, ORDERS, REPORTS
-
-from .campaign import Campaign
 
 _MARK = "chaos"
 _KEPT = 20_000

@@ -6,11 +6,10 @@ import asyncio
 from collections.abc import Callable
 from pathlib import Path
 
+from trials.chaos.campaign import Campaign
 from trials.record.history import Line, now_s
 from trials.servers.hosts import Host
 from warrener.ids import shard_of
-
-from .campaign import Campaign
 
 NOTICED_WITHIN_S, HEALED_WITHIN_S = 20.0, 10.0
 _AWAY = '"broker is away'

@@ -5,10 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
+from trials.chaos.campaign import Campaign
 from trials.record.history import Line, now_s
 from warrener.ids import shard_of
-
-from .campaign import Campaign
 
 NEW_WORK_WITHIN_S = 5.0
 _OFFERED_PER_S = 4.0

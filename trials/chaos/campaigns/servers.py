@@ -7,9 +7,8 @@ import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
+from trials.chaos.campaign import Campaign
 from trials.record.history import now_s
-
-from .campaign import Campaign
 
 FLOW_AGAIN_WITHIN_S, REBUILT_WITHIN_S = 15.0, 60.0
 _TASKS = 500

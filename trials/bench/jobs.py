@@ -1,0 +1,61 @@
+"""The measure `jobs`: commands that end at once, each under a runner of its own."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+
+from trials.servers.process import descendants
+from warrener.ids import RunId
+from warrener.messages.submissions import RunRequest
+
+from .places import Place
+from .processes import cpu_s, cpu_s_of_ended
+
+A_RUN = 50
+_SUBMITTING = 4
+
+
+async def jobs(place: Place, tasks: int) -> dict[str, float]:
+    """Jobs that print a line, from the first submission to the last result in the store."""
+    if place.fleet is not None:
+        place.fleet.start("job_submission")
+        place.pids.append(place.fleet.pid("job_submission"))
+    size = min(tasks, A_RUN)
+    workflow = {"workflow": "jobs", "tasks": {f"t{n}": {"job": {"argv": ["echo", "done"]}} for n in range(size)}}
+    await place.run(workflow, "jobs-first")
+    runs: set[RunId] = set()
+    cpu_before_s, begun = _cpu_s(place), time.perf_counter()
+
+    async def submit(keys: list[str]) -> None:
+        for key in keys:
+            (answer,) = await place.client.submit(workflow, [RunRequest(key=key)])
+            assert answer.run is not None, answer.problems
+            runs.add(answer.run)
+
+    keys = [f"jobs-{number}" for number in range(tasks // size)]
+    async with asyncio.TaskGroup() as group:
+        for first in range(_SUBMITTING):
+            group.create_task(submit(keys[first::_SUBMITTING]))
+    await place.ended(runs)
+    seconds, number = time.perf_counter() - begun, len(runs) * size
+    spent_s = {who: after_s - cpu_before_s[who] for who, after_s in _cpu_s(place).items()}
+    return {
+        "tasks": number,
+        "jobs_per_s": round(number / seconds, 1),
+        "cpu_s_per_1000": round(sum(spent_s.values()) / number * 1000, 2),
+        **{f"{who}_cpu_s_per_1000": round(one_s / number * 1000, 2) for who, one_s in spent_s.items()},
+        "load": round(os.getloadavg()[0], 1),
+    }
+
+
+def _cpu_s(place: Place) -> dict[str, float]:
+    """Return the CPU time of the programs, and that of the runners and commands that they have started."""
+    programs = {os.getpid(), *place.pids}
+    parents = [place.fleet.pid("job_submission")] if place.fleet else [os.getpid()]
+    started = [pid for parent in parents for pid in descendants(parent)]
+    return {
+        "programs": sum(map(cpu_s, programs)),
+        "jobs": sum(map(cpu_s, started)) + sum(map(cpu_s_of_ended, [*parents, *started])),
+    }

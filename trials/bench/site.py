@@ -1,0 +1,152 @@
+"""Many jobs at one site: what a worker on its login node asks of a real Slurm, and what it costs itself."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import resource
+import statistics
+import time
+from collections import Counter
+from collections.abc import Mapping
+from itertools import islice
+from pathlib import Path
+from typing import Any, Final
+
+from trials.servers.process import aside
+from trials.servers.slurm import SlurmServer
+from trials.waiting import until
+from warrener.errors import TaskFailed
+from warrener.files.site import Site
+from warrener.ids import BootId, RunId, WorkerName
+from warrener.kinds import Kind
+from warrener.messages.orders import Order
+from warrener.performer import Assignment
+from warrener.targets.batch.reach import Here
+from warrener.targets.batch.systems.slurm import Slurm
+from warrener.targets.batch.target import BatchTarget
+from warrener_services.job_submission.performer import JobPerformer
+
+from .processes import rss_mib
+
+_STEADY_S: Final = 120
+_SETTLES_S: Final = 25
+_WITHIN_S: Final = 1800
+_ALONE: Final = 5
+_RELEASED: Final = 1000
+_COUNTED: Final = re.compile(
+    r"(REQUEST_(?:JOB_INFO|JOB_USER_INFO|PARTITION_INFO|FED_INFO|SUBMIT|KILL)\w*)\s.*count:(\d+)"
+)
+"""The requests of users' commands, in the words of `sdiag`; nodes have their own."""
+
+
+class _Site:
+    """A worker's part that performs jobs, on a Slurm of its own."""
+
+    def __init__(self, folder: Path, slurm: SlurmServer, run: str, *options: str) -> None:
+        self._slurm, self._run, self._site = slurm, RunId(run), Site("bench", folder / run)
+        target = BatchTarget(self._site.attempts, Slurm(options), Here(slurm.env))
+        self._performer = JobPerformer(target, folder, site=self._site, worker=WorkerName("job-bench"))
+        self.assignments: list[Assignment] = []
+
+    async def perform(self, *argv: str) -> str:
+        """Perform a job, and return how it ended."""
+        order = Order(
+            run=self._run, n=len(self.assignments), attempt=1, task_name="t", workflow="w", task_kind=Kind.JOB,
+            body={"argv": argv},
+        )  # fmt: skip
+        assignment = Assignment(order, self._site, "0" * 32, BootId("boot"), None, lambda *_: None)
+        self.assignments.append(assignment)
+        try:
+            await self._performer.perform(assignment)
+        except TaskFailed as error:
+            return str(error.cause)
+        except asyncio.CancelledError:
+            return "cancelled"
+        finally:
+            await self._performer.forget(assignment.ref)
+        return "succeeded"
+
+
+async def site(tasks: int, folder: Path) -> Mapping[str, Any]:
+    """Many jobs at a time by a real Slurm, most of them held: requests to its controller, memory and CPU time."""
+    folder.chmod(0o755)
+    slurm = SlurmServer(folder, cpus=64, more={"MaxJobCount": 2 * tasks + 1000})
+    async with aside(slurm):
+        return {**await _alone(folder, slurm), **await _many(folder, slurm, tasks)}
+
+
+async def _alone(folder: Path, slurm: SlurmServer) -> Mapping[str, float]:
+    """Measure jobs on an idle site: until they start, and from their end until it is known."""
+    alone = _Site(folder, slurm, "0000000000000001")
+    times = folder / "times"
+    starts_s, ends_s = [], []
+    for _ in range(_ALONE):
+        begun_s = time.time()
+        await alone.perform("/bin/sh", "-c", f"date +%s.%N >{times}; sleep 1; date +%s.%N >>{times}")
+        started_s, ended_s = map(float, times.read_text().split())
+        starts_s.append(started_s - begun_s)
+        ends_s.append(time.time() - ended_s)
+    return {"start_s": round(statistics.median(starts_s), 2), "end_seen_s": round(statistics.median(ends_s), 2)}
+
+
+async def _many(folder: Path, slurm: SlurmServer, tasks: int) -> Mapping[str, Any]:
+    many = _Site(folder, slurm, "0000000000000002", "--hold")
+    before, begun_s = _requests(slurm), time.monotonic()
+    performing = [asyncio.create_task(many.perform("/bin/true")) for _ in range(tasks)]
+    await until(lambda: _jobs(slurm), lambda number: number >= tasks, within_s=_WITHIN_S)
+    submitted_s, submitted = time.monotonic() - begun_s, _requests(slurm) - before
+    await asyncio.sleep(_SETTLES_S)
+
+    before, cpu_s, begun_s = _requests(slurm), _cpu_s(), time.monotonic()
+    await asyncio.sleep(_STEADY_S)
+    steady, steady_s = (_requests(slurm) - before).total(), time.monotonic() - begun_s
+    cpu_s, memory_mib = _cpu_s() - cpu_s, rss_mib(os.getpid())
+
+    begun_s = time.monotonic()
+    released = await asyncio.to_thread(_release, slurm, min(_RELEASED, tasks // 2))
+    for ended in islice(asyncio.as_completed(performing), released):
+        await ended
+    ran_s, before, begun_s = time.monotonic() - begun_s, _requests(slurm), time.monotonic()
+    for assignment, task in zip(many.assignments, performing, strict=True):
+        if not task.done():
+            assignment.stop = "cancelled"
+            task.cancel()
+    ends = Counter(await asyncio.gather(*performing))
+    cancelled = _requests(slurm) - before
+    return {
+        "jobs": tasks, "ends": dict(ends), "submissions": submitted["REQUEST_SUBMIT_BATCH_JOB"],
+        "submitted_s": round(submitted_s, 1),
+        "requests_a_minute": round(steady / steady_s * 60, 1), "cpu_percent": round(100 * cpu_s / steady_s, 1),
+        "rss_mib": round(memory_mib), "ran_s": round(ran_s, 1),
+        "cancelled_s": round(time.monotonic() - begun_s, 1), "cancels": cancelled["REQUEST_KILL_JOB"],
+    }  # fmt: skip
+
+
+def _requests(slurm: SlurmServer) -> Counter[str]:
+    """Return how often the controller was asked for each thing."""
+    return Counter({found[1]: int(found[2]) for found in _COUNTED.finditer(slurm.run("sdiag"))})
+
+
+async def _jobs(slurm: SlurmServer) -> int:
+    """Return after a moment how many jobs Slurm has; by `sdiag`, which is cheap."""
+    await asyncio.sleep(2)
+    told = await asyncio.to_thread(slurm.run, "sdiag")
+    return sum(map(int, re.findall(r"Jobs (?:pending|running):\s*(\d+)", told)))
+
+
+def _release(slurm: SlurmServer, least: int) -> int:
+    """Let some arrays begin; return how many jobs they have."""
+    released = 0
+    for array, size in Counter(slurm.run("squeue", "-h", "-r", "-o", "%F").split()).most_common():
+        if released < least:
+            slurm.run("scontrol", "release", array)
+            released += size
+    return released
+
+
+def _cpu_s() -> float:
+    """Return the CPU time of this process and of the commands that it has run."""
+    commands = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return time.process_time() + commands.ru_utime + commands.ru_stime

@@ -1,0 +1,1 @@
+"""The campaigns, by the part of a fleet that they break."""

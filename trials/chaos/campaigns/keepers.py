@@ -1,0 +1,228 @@
+"""`keepers`: workers of one name take the jobs of an SSH host over from one another.
+
+Each worker seems to be on a host of its own: it does not see the processes of the others, and has its own way to the
+jobs. The one that works is killed, frozen, or cut off from the jobs alone. When another one has taken over, the first
+one comes back, and has to end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import shutil
+import signal
+import sys
+import time
+from collections import defaultdict
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from random import Random
+from typing import Any, Self
+
+from trials.chaos.auditing import Eye
+from trials.chaos.campaign import Options
+from trials.record.check import check
+from trials.record.history import SHELL_START, History, now_s, read
+from trials.record.stored import stored_where
+from trials.record.trials import Trials
+from trials.record.verdict import Verdict
+from trials.servers.proxy import Proxy
+from trials.servers.sshd import SshServer
+from trials.servers.stack import Fleet
+from trials.waiting import until
+from warrener.client.on_asyncio import AsyncClient
+from warrener.errors import Unavailable
+
+WHAT = "workers of one name, which take the jobs of an SSH host over from one another"
+MINUTES = 30.0
+NAME = "hpc"
+LEASE_S = 6.0
+_ALONE = ("unshare", "--pid", "--fork", "--kill-child", "--mount-proc")
+_PATH = os.pathsep.join(str(Path(__file__).parents[3] / one) for one in ("", "common", "services"))
+_BACK_WITHIN_S = 60.0
+_END_WITHIN_S = 120.0
+
+
+class Crew:
+    """Workers of one name for the jobs of one SSH host, with a scheduler and a gateway."""
+
+    def __init__(self, folder: Path, size: int = 3) -> None:
+        settings = {"WARRENER_LEASE": f"{LEASE_S:g}s", "WARRENER_SHARD_LEASE": "4s", "WARRENER_ORDER_TIMEOUT": "15s"}
+        self.place, self.size = folder / "there", size
+        self.fleet = Fleet(folder / "fleet", settings={**settings, "PYTHONPATH": _PATH})
+        self._ssh, self._folder = SshServer(folder / "sshd"), folder
+        self.ways: list[Proxy] = []
+        self._exit = AsyncExitStack()
+
+    async def __aenter__(self) -> Self:
+        self._folder.mkdir(parents=True, exist_ok=True)
+        self._folder.chmod(0o755)
+        async with AsyncExitStack() as starting:
+            starting.callback(self._ssh.stop)
+            await asyncio.to_thread(self._ssh.start)
+            self.ways = [await starting.enter_async_context(Proxy(self._ssh.port)) for _ in range(self.size)]
+            known = (self._ssh.client / "known_hosts").read_text()
+            ports = [known.replace(str(self._ssh.port), str(way.port), 1) for way in self.ways]
+            (self._ssh.client / "known_hosts").write_text("".join(ports))
+            starting.enter_context(self.fleet)
+            self.fleet.start("scheduler", "gateway")
+            for n in range(self.size):
+                self.start(n)
+            self._exit = starting.pop_all()
+        return self
+
+    async def __aexit__(self, *exc_info: object) -> None:
+        await self._exit.aclose()
+
+    def client(self) -> AsyncClient:
+        return AsyncClient(f"unix:{self.fleet.state / 'gateway.sock'}", token="")
+
+    def start(self, n: int) -> None:
+        """Start a worker, unless it runs."""
+        name = f"keeper@{n}"
+        if self.fleet.started(name) and self.fleet.running(name):
+            return
+        self.fleet.run(
+            name, [*_ALONE, sys.executable, "-m", "warrener_services.job_submission"],
+            WARRENER_WORKER=NAME, WARRENER_HOST=f"host-{n}", WARRENER_SLOTS="50",
+            WARRENER_SSH=str(self._ssh.client), WARRENER_JOBS_PYTHON=sys.executable,
+            WARRENER_JOBS_AT=f"ssh://127.0.0.1:{self.ways[n].port}{self.place}",
+        )  # fmt: skip
+
+    def kill(self, n: int, *, with_its_disk: bool = False) -> None:
+        """Kill -9 a worker; `with_its_disk`: what it had kept for itself is gone, too."""
+        self.fleet.kill(f"keeper@{n}")
+        if with_its_disk:
+            shutil.rmtree(self.fleet.state / "site" / "spool" / NAME, ignore_errors=True)
+
+    def freeze(self, n: int) -> None:
+        self.fleet.signal(f"keeper@{n}", signal.SIGSTOP)
+
+    def thaw(self, n: int) -> None:
+        self.fleet.signal(f"keeper@{n}", signal.SIGCONT)
+
+    def has_ended(self, n: int) -> bool:
+        return not self.fleet.running(f"keeper@{n}")
+
+    def log_of(self, n: int) -> str:
+        return self.fleet.log_of(f"keeper@{n}")
+
+    def said(self) -> dict[str, Any]:
+        """Return the last words of the keeper; empty if there are none."""
+        try:
+            said: dict[str, Any] = json.loads((self.place / "keepers" / NAME / "alive").read_text())
+        except (OSError, ValueError):
+            return {}
+        return said
+
+    def stands_by(self, n: int) -> bool:
+        """Tell whether a worker has looked at the words of the keeper of late."""
+        try:
+            looked_s = (self.place / "keepers" / NAME / "by" / f"host-{n}").stat().st_mtime
+        except OSError:
+            return False
+        return not self.has_ended(n) and time.time() - looked_s < LEASE_S / 3
+
+    async def keeper(self, *, but: int | None = None) -> int:
+        """Wait until a worker keeps the jobs, another one than this, and return it."""
+        said = await until(self.said, lambda said: said.get("host", f"host-{but}") != f"host-{but}", within_s=60)
+        return int(said["host"].removeprefix("host-"))
+
+
+@dataclass(slots=True)
+class _Campaign(Trials):
+    crew: Crew
+    rng: Random
+    keys: int = 0
+
+    async def work(self) -> None:
+        """Submit runs for ever."""
+        async with self.crew.client() as client:
+            while True:
+                key, jobs = f"run-{self.keys}", self.rng.randint(1, 4)
+                self.keys += 1
+                lengths_s = [self.rng.choice((0.0, 1.0, self.rng.uniform(0, 12))) for _ in range(jobs)]
+                tasks = {f"t{n}": {"job": self._job(length_s)} for n, length_s in enumerate(lengths_s)}
+                self.history.note("submitted", key=key, expected=["succeeded"])
+                submit = partial(client.submit, {"workflow": "keepers", "tasks": tasks}, key=key)
+                run = await until(submit, despite=(Unavailable,))
+                self.history.note("accepted", key=key, run=run.id)
+                await asyncio.sleep(self.rng.uniform(0.5, 4))
+
+    def _job(self, length_s: float) -> Any:
+        script = f'{SHELL_START} sleep {length_s:.2f}; echo "$WARRENER_ATTEMPT" > "$WARRENER_OUTPUT"; note end'
+        return {"argv": ["sh", "-c", script], "env": {"HISTORY": str(self.history.path)}}
+
+    async def trial(self) -> None:
+        """Let the keeper fall silent in some way, and come back when another one has its name."""
+        crew, rng = self.crew, self.rng
+        keeper = await crew.keeper()
+        others = set(range(crew.size)) - {keeper}
+        await until(lambda: any(map(crew.stands_by, others)), within_s=_BACK_WITHIN_S)
+        await asyncio.sleep(rng.uniform(0, 4))
+        fault = rng.choice(("kill", "kill", "freeze", "cut"))
+        number, began_s = self.begins(fault, f"host-{keeper}"), now_s()
+        if fault == "cut":
+            crew.ways[keeper].cut()
+        elif fault == "freeze":
+            crew.freeze(keeper)
+        else:
+            crew.kill(keeper, with_its_disk=rng.random() < 0.5)
+        await crew.keeper(but=keeper)
+        self.figure("taken over after", now_s() - began_s, target=f"host-{keeper}", limit=LEASE_S + 20)
+        await asyncio.sleep(rng.choice((0.0, rng.uniform(0, 3))))
+        if fault == "freeze":
+            crew.thaw(keeper)
+        crew.ways[keeper].heal()
+        try:
+            await until(lambda: crew.has_ended(keeper), within_s=_BACK_WITHIN_S)
+        except TimeoutError:
+            self.wrong(f"host-{keeper} goes on after its name was taken ({fault})", "stuck")
+            crew.kill(keeper)
+        crew.start(keeper)
+        self.over(fault, f"host-{keeper}", number)
+
+
+def twice(history: Path) -> list[str]:
+    """Return the tasks that ran in more than one attempt."""
+    attempts = defaultdict(set)
+    for line in read(history):
+        if line["what"] == "start":
+            attempts[line["run"], line["task"]].add(line["attempt"])
+    return [
+        f"{run}/{task}: attempts {sorted(some)} have run" for (run, task), some in attempts.items() if len(some) > 1
+    ]
+
+
+async def carry_out(folder: Path, options: Options) -> Verdict:
+    """Carry the campaign out below a folder, and judge its history."""
+    folder.mkdir(parents=True, exist_ok=True)
+    history = History(folder / "history.jsonl")
+    history.note("campaign", name="keepers", seed=options.seed)
+    begun = time.monotonic()
+    async with Crew(folder) as crew:
+        assert crew.fleet.postgresql is not None
+        campaign, eye = _Campaign(history=history, crew=crew, rng=Random(options.seed)), Eye(crew.fleet.postgresql.url)
+        working = asyncio.create_task(campaign.work())
+        for _ in range(options.trials or (5 if options.short else 200)):
+            await campaign.trial()
+        working.cancel()
+        await asyncio.wait({working})
+        try:
+            await eye.until_all_ended(_END_WITHIN_S)
+        except TimeoutError:
+            campaign.wrong("runs are open after the end", "stuck")
+        for row in await eye.rows(stored_where("TRUE")) or []:
+            history.note("stored", **json.loads(row["line"]))
+        for sentence in twice(history.path):
+            campaign.wrong(sentence, "doubled")
+        history.note("strays", count=await eye.count("SELECT count(*) FROM strays") or 0)
+        await eye.close()
+    history.note("ended", faults=campaign.number, seconds=round(time.monotonic() - begun, 1))
+    verdict = check(history.path)
+    if not verdict.failures:
+        shutil.rmtree(crew.place, ignore_errors=True)
+    return verdict
