@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 import subprocess
@@ -48,6 +49,11 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         some.update((path, (place + 0.5) / len(some)) for place, path in enumerate(some))
     places = files[True] | files[False]
     items.sort(key=lambda item: places[item.path])
+
+
+def pytest_collection_finish() -> None:
+    """Spare each collection of garbage its look through all modules and thousands of tests."""
+    gc.freeze()
 
 
 @pytest.fixture(scope="session")
@@ -122,11 +128,8 @@ def serf_agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SerfAgent]:
 def rig() -> Iterator[Rig]:
     """Lend a scheduler without a broker; what must always hold is looked at when the test is over."""
     rig = Rig()
-    try:
-        yield rig
-        rig.check()
-    finally:
-        rig.close()
+    yield rig
+    rig.check()
 
 
 @pytest.fixture

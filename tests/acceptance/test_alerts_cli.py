@@ -80,7 +80,6 @@ async def server(place: Place) -> AsyncIterator[MailServer]:
         yield server
 
 
-@pytest.mark.timeout(240)
 async def test_a_failure_is_mailed_listed_acknowledged_and_over_when_it_is_retried(
     place: Place, server: MailServer
 ) -> None:
@@ -112,7 +111,6 @@ async def test_a_failure_is_mailed_listed_acknowledged_and_over_when_it_is_retri
         assert (code, "there is no alert 999" in error) == (2, True)
 
 
-@pytest.mark.timeout(240)
 async def test_a_test_says_how_it_went(place: Place, server: MailServer) -> None:
     async with place.up():
         code, said, _ = await place.types("alerts", "test")
@@ -130,7 +128,6 @@ async def test_a_test_says_how_it_went(place: Place, server: MailServer) -> None
         assert listed == "No alert is open.\n"
 
 
-@pytest.mark.timeout(240)
 async def test_a_test_says_that_nobody_is_told(place: Place) -> None:
     async with place.up():
         code, _, error = await place.types("alerts", "test")

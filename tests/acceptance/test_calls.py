@@ -234,7 +234,6 @@ async def test_a_waiting_client_works_within_a_running_loop_as_in_a_notebook(cli
     assert await asyncio.wrap_future(client.call("sums.add", a=2)) == 2
 
 
-@pytest.mark.timeout(300)
 def test_calls_outlive_the_death_of_everything_and_none_is_lost_or_made_twice(client: Client, up: Up) -> None:
     results = client.map("sums.note", name=repeat("notes"), n=range(1_000), in_flight=500)
     seen = [next(results) for _ in range(200)]

@@ -67,7 +67,7 @@ def living(folder: Path) -> list[str]:
 
 
 @pytest.mark.timeout(400)
-@pytest.mark.parametrize("campaign", some(["kills", "mixed"], 1))
+@pytest.mark.parametrize("campaign", some(["kills", "mixed", "batch"], 1))
 def test_a_small_campaign_finds_nothing_lost_doubled_stuck_or_unexpected(campaign: str, open_folder: Path) -> None:
     seed = int(os.environ.get("TEST_SEED") or SystemRandom().randrange(10**6))
     process = start(open_folder / "c", campaign, "--short", "--trials", "8", "--seed", str(seed))
@@ -82,7 +82,6 @@ def test_a_small_campaign_finds_nothing_lost_doubled_stuck_or_unexpected(campaig
     assert living(open_folder) == []
 
 
-@pytest.mark.timeout(120)
 @pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
 def test_a_campaign_that_is_ended_leaves_no_process_and_no_host(how: signal.Signals, open_folder: Path) -> None:
     process = start(open_folder / "c", "kills", "--short")

@@ -78,7 +78,7 @@ def test_a_person_pauses_skips_and_runs_again(terminal: Terminal, client: Client
     assert "is paused since" in terminal.gets("why", f"{run.id}/second")
     terminal.gets("resume", run.id)
     assert run.wait(60).state == "failed"
-    terminal.gets("skip", f"{run.id}/second", "--succeeded", "--output", "7")
+    terminal.gets("skip", f"{run.id}/second", "--as", "succeeded", "--output", "7")
     assert run.wait(60).state == "succeeded"
     assert client.task(run.id, "second").output == 7
     nothing = terminal.types("rerun", run.id)
@@ -151,3 +151,18 @@ def test_a_job_goes_on_from_the_state_that_it_has_saved(client: Client) -> None:
     assert run.wait(60).state == "succeeded"
     task = client.task(run.id, "solve")
     assert (task.attempt, [one.ended for one in task.attempts]) == (3, ["repeat", "repeat"])
+
+
+def test_a_map_runs_over_the_file_of_a_job_and_again_with_fresh_items(terminal: Terminal, client: Client) -> None:
+    wf = Workflow("listed")
+    names = wf.task("list", job={"shell": "seq -f photo-%g.png 30000 > names"})
+    each = {"lines": "names", "made_by": names, "batch": 15_000}
+    wf.task("each", for_each=each, job={"argv": ["touch", wf.item[0]]})
+    run = client.submit(wf)
+    assert run.wait(60).state == "succeeded"
+    assert "2/2 done" in terminal.gets("status", run.id)
+    folder = terminal.folder / "state/site/runs" / run.id
+    (folder / "names").write_text("new.png")
+    terminal.gets("rerun", run.id, "--from", "each", "--fresh-items")
+    assert run.wait(60).state == "succeeded"
+    assert {file.name for file in folder.glob("*.png")} == {"photo-1.png", "photo-15001.png", "new.png"}

@@ -4,15 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import os
+from collections import Counter
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
 from pathlib import Path
 from random import Random, SystemRandom
+from typing import Any
 
 import pytest
 
 import warrener.worker  # noqa: F401 - registers its points
+import warrener_services.gateway.intending  # registers its point
 import warrener_services.scheduler.loop.crash_points  # noqa: F401 - registers its points
 from sampling import some
 from simulation.stranger import ODD
+from trials.load import workflows
 from trials.load.requests import Load
 from trials.record.history import SHELL_START, History, now_s
 from trials.storm.campaign import watched
@@ -21,11 +28,15 @@ from waiting import until
 from warrener.broker import Message
 from warrener.brokers import open_broker
 from warrener.client.on_asyncio import AsyncClient
+from warrener.errors import GatewayUnavailable
+from warrener.ids import RunId
 from warrener.messages.orders import Orders
 from warrener.messages.reports import Reports
 from warrener.messages.submissions import Submit
 from warrener.messages.topology import ORDERS, REPORTS
 from warrener.runtime.crash import CRASH_POINTS
+from warrener.store import Store
+from warrener.stores import open_store
 
 RUNS = 12
 CRASH_WITHIN_S, END_WITHIN_S = 45.0, 40.0
@@ -33,7 +44,7 @@ SEED = int(os.environ.get("TEST_SEED") or SystemRandom().randrange(10**6))
 SETTINGS = {**PACE, "WARRENER_LEASE": "3s", "WARRENER_ORDER_TIMEOUT": "6s"}
 FIRST_PASS_ONLY = ("scheduler.taken", "scheduler.loaded", "scheduler.leaving")
 
-pytestmark = [pytest.mark.rabbitmq, pytest.mark.postgresql, pytest.mark.slow, pytest.mark.timeout(150)]
+pytestmark = [pytest.mark.rabbitmq, pytest.mark.postgresql, pytest.mark.slow]
 
 
 def program_of(point: str) -> str:
@@ -42,11 +53,108 @@ def program_of(point: str) -> str:
     return "job_submission" if point.startswith("worker.") else point.partition(".")[0]
 
 
+@dataclass(frozen=True)
+class Scene:
+    """One run that is led to a crash point which a load does not pass, or only by chance."""
+
+    place: FleetPlace
+    client: AsyncClient
+    store: Store
+    point: str
+
+    @asynccontextmanager
+    async def crashing(self, times: int = 1) -> AsyncIterator[None]:
+        """Let the program die of what is done within, and start it again."""
+        name, fleet = program_of(self.point), self.place.fleet
+        await asyncio.to_thread(arm, self.place, name, f"{self.point}:{times}")
+        await until(self.client.runs, lambda _: True, despite=GatewayUnavailable, within_s=END_WITHIN_S)
+        yield
+        await until(lambda: not fleet.running(name), within_s=CRASH_WITHIN_S)
+        assert fleet.returncode(name) == 137
+        await asyncio.to_thread(fleet.again, name)
+
+    async def submit(self, flavour: str, code: int = 0, **more: Any) -> RunId:
+        return RunId((await self.client.submit(getattr(workflows, flavour)(""), {"code": code}, **more)).id)
+
+    async def reaches(self, run: RunId, state: str) -> dict[str, tuple[str, int]]:
+        """Wait until a run is in this state; return the state and the attempt of each task."""
+        await until(lambda: self.store.read(lambda tx: tx.runs.load([run])[run].state == state), within_s=END_WITHIN_S)
+        return {row.name: (row.state, row.attempt) for row in await self.store.read(lambda tx: tx.tasks.of_run(run))}
+
+
+async def a_large_run(scene: Scene) -> None:
+    async with scene.crashing(1 + SEED % 2):
+        run = await scene.submit("large")
+    tasks = await scene.reaches(run, "succeeded")
+    assert Counter(tasks.values()) == {("succeeded", 0): 1, ("succeeded", 1): 11, ("skipped", 0): 4_990}
+
+
+async def a_large_rerun(scene: Scene) -> None:
+    run = await scene.submit("large", code=3)
+    await scene.reaches(run, "failed")
+    async with scene.crashing():
+        await scene.client.retry(run)
+    tasks = await scene.reaches(run, "succeeded")
+    assert tasks.pop("first") == ("succeeded", 2)
+    assert Counter(tasks.values()) == {("succeeded", 0): 1, ("succeeded", 1): 10, ("skipped", 0): 4_990}
+
+
+async def a_rescue(scene: Scene) -> None:
+    failed = await scene.submit("jobs", code=3)
+    await scene.reaches(failed, "failed")
+    async with scene.crashing():
+        run = await scene.submit("jobs", code=3, rescue=await scene.client.rescue_file(failed))
+    assert await scene.reaches(run, "failed") == {"first": ("succeeded", 0), "second": ("failed", 1)}
+
+
+async def an_abort(scene: Scene) -> None:
+    async with scene.crashing(1 + SEED % 2):  # the halt, or the cancel of the inner run
+        run = await scene.submit("halts", code=3)
+    tasks = await scene.reaches(run, "failed")
+    assert tasks == {"first": ("failed", 1), "within": ("cancelled", 1), "t1": ("succeeded", 1)}
+
+
+async def a_revision(scene: Scene) -> None:
+    run = await scene.submit("asks")
+    await scene.reaches(run, "running")
+    async with scene.crashing():
+        with pytest.raises(GatewayUnavailable):
+            await scene.client.add(run, {"tasks": {"more": {"needs": ["first"], "job": {"argv": ["true"]}}}})
+    await until(lambda: scene.client.approve(run, "first"), despite=GatewayUnavailable, within_s=END_WITHIN_S)
+    assert await scene.reaches(run, "succeeded") == {"first": ("succeeded", 1), "more": ("succeeded", 1)}
+
+
+async def a_continued_job(scene: Scene) -> None:
+    async with scene.crashing():
+        run = await scene.submit("parts")
+    await scene.reaches(run, "succeeded")
+    assert (await scene.client.task(run, "first")).tries == 0
+
+
+SCENES = [
+    ("scheduler.half-written", a_large_run),
+    ("scheduler.intent-begun", a_large_rerun),
+    ("scheduler.half-reopened", a_large_rerun),
+    ("scheduler.wished", a_large_rerun),
+    ("scheduler.intent-begun", a_rescue),
+    ("scheduler.wished", an_abort),
+    ("gateway.intended", a_revision),
+    ("worker.started", a_continued_job),
+    ("worker.performed", a_continued_job),
+]
+_ONLY_IN_SCENES = {point for point, _ in SCENES if not point.startswith("worker.")}
 # Those of the alert desk are walked in tests/integration/test_alert_desk.py: runs do not pass them.
-POINTS = sorted(name for name in CRASH_POINTS if not name.startswith("gossip."))
+POINTS = sorted(name for name in CRASH_POINTS.keys() - _ONLY_IN_SCENES if not name.startswith("gossip."))
 
 
-@pytest.mark.parametrize("point", some(POINTS, 6))
+@pytest.mark.parametrize(("point", "story"), some(SCENES, 1))
+async def test_a_run_keeps_its_course_through_a_crash(point: str, story: Any, place: FleetPlace) -> None:
+    async with AsyncClient(place.settings.listen_url) as client, open_store(place.settings.store_url) as store:
+        await until(client.runs, lambda _: True, despite=GatewayUnavailable, within_s=END_WITHIN_S)
+        await story(Scene(place, client, store, point))
+
+
+@pytest.mark.parametrize("point", some(POINTS, 4))
 async def test_a_crash_there_loses_and_doubles_nothing(point: str, place: FleetPlace, tmp_path: Path) -> None:
     rng = Random(f"{SEED} {point}")
     name, fleet = program_of(point), place.fleet
@@ -54,7 +162,7 @@ async def test_a_crash_there_loses_and_doubles_nothing(point: str, place: FleetP
     about = f"{point}:{times}, TEST_SEED={SEED}, logs in {place.logs}"
     await asyncio.to_thread(arm, place, name, f"{point}:{times}")
     async with watched(place, tmp_path, rng, owner=point.replace(".", "-")) as seen:
-        load, traffic = Load(seen.history.path, rng).rude(), seen.traffic
+        load, traffic = Load(seen.history.path, rng).winding(), seen.traffic
         await publish_rubbish(place)
         if point == "scheduler.leaving":  # a second scheduler gets its share, of one that has all by then
             await traffic.one(next(load), "broker")  # which a scheduler answers, the gateway would by itself

@@ -7,7 +7,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
@@ -19,9 +18,9 @@ import pytest_asyncio
 
 import waiting
 from trials.load.requests import Load
-from trials.record.history import now_s
 from trials.storm.campaign import LONG_JOBS, watched
 from trials.storm.places import FleetPlace
+from waiting import until_now
 from warrener import AsyncClient
 from warrener.client.views.fleet import WorkerView
 from warrener.client.views.tasks import TaskDetail
@@ -87,11 +86,9 @@ def sleepers(mark: str) -> list[int]:
 
 def says_so(place: FleetPlace, name: str, says: str, since: int = 0) -> None:
     """Block until a program has said something."""
-    until_s = now_s() + WITHIN_S
-    while says not in place.fleet.log_of(name)[since:]:
-        assert now_s() < until_s, place.fleet.log_of(name)[-2000:]
-        assert place.fleet.running(name), place.fleet.log_of(name)[-2000:]
-        time.sleep(0.1)
+    fleet = place.fleet
+    until_now(lambda: fleet.log_of(name)[since:], lambda log: says in log or not fleet.running(name), within_s=WITHIN_S)
+    assert says in fleet.log_of(name)[since:]
 
 
 async def restart(place: FleetPlace, name: str) -> None:

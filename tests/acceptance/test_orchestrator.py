@@ -8,9 +8,15 @@ import sys
 
 import pytest
 
+from batch_systems import shared_slurm
+from ssh_servers import shared_sshd
 
-@pytest.mark.parametrize("shape", ["branches", "maps"])
+
+@pytest.mark.parametrize("shape", ["branches", "maps", "slurm"])
 def test_every_run_of_a_shape_is_accounted_for(shape: str) -> None:
+    if shape == "slurm":
+        shared_slurm()
+        shared_sshd()
     command = [sys.executable, "-m", "trials.orchestrator", "--on", "embedded", "--runs", "5", "--shape", shape]
     done = subprocess.run([*command, "--fail", "0.5"], capture_output=True, text=True, timeout=300, check=False)
     assert done.returncode == 0, done.stderr

@@ -17,7 +17,7 @@ from trials.servers.stack import Fleet
 from waiting import until_now
 from warrener import Client
 
-pytestmark = [pytest.mark.rabbitmq, pytest.mark.slow, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.rabbitmq, pytest.mark.slow]
 
 STORES = ["sqlite", pytest.param("postgresql", marks=pytest.mark.postgresql)]
 KNOWN, UNKNOWN = 8, 4

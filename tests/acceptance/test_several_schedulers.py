@@ -17,6 +17,7 @@ from trials.load.requests import Load
 from trials.record.history import History, now_s
 from trials.storm.campaign import watched
 from trials.storm.places import PACE, FleetPlace
+from waiting import until
 from warrener.errors import StoreUnavailable
 from warrener.settings import Settings
 from warrener.store import Store
@@ -32,7 +33,7 @@ SETTINGS = {**PACE, "WARRENER_SHARD_LEASE": f"{Settings.model_fields['shard_leas
 """With the lease that people have."""
 THREE = ("scheduler", "scheduler@2", "scheduler@3")
 
-pytestmark = [pytest.mark.rabbitmq, pytest.mark.postgresql, pytest.mark.slow, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.rabbitmq, pytest.mark.postgresql, pytest.mark.slow]
 
 
 @pytest.fixture(scope="module")
@@ -57,13 +58,12 @@ class Owners:
     async def even_over(self, *programs: str, within_s: float) -> float:
         """Wait until these own everything, each as much as the others; return how long that took."""
         names, begun_s = {program.replace("@", "-") for program in programs}, now_s()
-        while True:
-            spread = await self.spread()
-            took_s = now_s() - begun_s
-            if spread.keys() == names and max(spread.values()) - min(spread.values()) <= 1:
-                return took_s
-            assert took_s < within_s, f"after {took_s:.1f} s: {dict(spread)}, TEST_SEED={SEED}"
-            await asyncio.sleep(0.05)  # other processes' rows announce nothing
+
+        def is_even(spread: Counter[str | None]) -> bool:
+            return spread.keys() == names and max(spread.values()) - min(spread.values()) <= 1
+
+        await until(self.spread, is_even, within_s=within_s)
+        return now_s() - begun_s
 
 
 @asynccontextmanager

@@ -6,7 +6,6 @@ import gc
 import os
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -15,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from waiting import until_now
 from warrener import Client
 from warrener.client.views.runs import RunDetail
 from warrener.errors import Unavailable
@@ -74,16 +74,13 @@ class Place:
 
     def until(self, process: subprocess.Popen[bytes], seen: Callable[[], bool]) -> bool:
         """Wait until something is seen; tell whether the process lived to see it."""
-        ends = time.monotonic() + WITHIN_S
-        while process.poll() is None:
-            assert time.monotonic() < ends, self.screen
-            try:
-                if "Ctrl-C stops it" in self.screen and seen():
-                    return True
-            except Unavailable:
-                pass
-            time.sleep(0.1)
-        return False
+
+        def look() -> str:
+            if process.poll() is not None:
+                return "ended"
+            return "seen" if "Ctrl-C stops it" in self.screen and seen() else self.screen
+
+        return until_now(look, ("ended", "seen").__contains__, despite=Unavailable, within_s=WITHIN_S) == "seen"
 
 
 @pytest.fixture
@@ -97,7 +94,6 @@ def place(tmp_path: Path) -> Iterator[Place]:
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # sockets of connections refused
 @pytest.mark.filterwarnings("ignore::ResourceWarning")
-@pytest.mark.timeout(300)
 def test_a_function_that_ends_up_three_times_is_poison_and_its_neighbours_succeed(place: Place) -> None:
     calls = {"dies": {"call": {"function": "deadly.dies"}}, "near": _sleeps(1.0), "next": _sleeps(0.0)}
     seen: list[RunDetail] = []

@@ -16,6 +16,7 @@ from simulation.broker import Hub
 from simulation.faults import Faults
 from simulation.loop import Life
 from simulation.trace import Trace
+from waiting import until_it_goes
 from warrener.broker import MAX_BODY_BYTES, Broker, Delivery, Message, Queue, Subscription
 from warrener.brokers.memory import MemoryBroker
 from warrener.brokers.memory_node import MemoryNode
@@ -540,7 +541,7 @@ async def test_an_exclusive_queue_goes_with_its_subscription(broker, connect):
 
 
 async def test_an_unused_queue_expires(broker):
-    await broker.declare([Queue("brief", [(ORDERS, "brief")], expires=timedelta(milliseconds=100))])
+    await broker.declare([Queue("brief", [(ORDERS, "brief")], expires=timedelta(seconds=2))])
     await publish(broker, "a", key="brief")
 
     async def publish_until_it_is_gone():
@@ -571,3 +572,10 @@ async def test_closed_subscriptions_are_not_kept(broker):
     gc.collect()
     assert [one() for one in kept[:2]] == [None, None]  # of the last one a library may have something in hand yet
     assert await broker.ready()
+
+
+async def test_a_subscription_goes_on_after_its_connections_are_renewed(broker):
+    subscription = await broker.subscribe([JOBS], prefetch=10)
+    broker.renew("the test says so")
+    await until_it_goes(lambda: publish(broker, "later"), BrokerUnavailable)
+    assert texts(await take(subscription, 1, within_s=30)) == ["later"]

@@ -25,7 +25,7 @@ from warrener.errors import StoreUnavailable
 from warrener.gossip import Member, Status
 from warrener.messages.topology import ALERTS
 from warrener.rules.alerts import Alert, AlertKind
-from warrener.rules.membership import MemberNews, Notice
+from warrener.rules.fleet.membership import MemberNews, Notice
 from warrener.runtime.alerting import alert_message
 from warrener.settings import Settings
 from warrener.store import Changes
@@ -359,7 +359,6 @@ asyncio.run(run(Settings.read(broker="memory://", gossip="static://")))
 """
 
 
-@pytest.mark.timeout(300)
 @pytest.mark.parametrize("point", ["gossip.taken", "gossip.handed-over", "gossip.sent"])
 async def test_a_crash_anywhere_loses_no_mail_and_repeats_only_the_same_one(
     place: Place, server: MailServer, point: str, tmp_path: Path

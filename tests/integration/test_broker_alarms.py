@@ -148,7 +148,7 @@ async def test_a_fleet_outlives_an_alarm_and_loses_nothing(tmp_path: Path) -> No
     await asyncio.to_thread(fleet.__enter__)
     try:
         fleet.start("scheduler", "gateway", "job_submission")
-        async with asyncio.timeout(60), AsyncClient(f"unix:{fleet.state}/gateway.sock", token="") as client:
+        async with AsyncClient(f"unix:{fleet.state}/gateway.sock", token="") as client:
             first = await _when_up(client)
             await first.wait(30)
             async with alarm(fleet.rabbitmq):

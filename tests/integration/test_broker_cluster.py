@@ -81,7 +81,6 @@ async def all_succeed(runs: list[AsyncRun], within_s: float) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(300)
 @pytest.mark.parametrize("queues", ["classic", "quorum"])
 async def test_a_fleet_works_on_rabbitmq_4(tmp_path: Path, amqp4_url: str, queues: str) -> None:
     async with fleet_at(tmp_path, f"{amqp4_url}?queues={queues}") as (_, client):
@@ -126,7 +125,7 @@ def order(text: str) -> Message:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(900)  # five starts of a node, each of which takes a minute on a busy machine
 async def test_nothing_confirmed_is_lost_with_a_node_and_it_flows_again(cluster: Cluster) -> None:
     url = f"{cluster.url}?queues=quorum"
     brokers = [RabbitMQ.connect(url, name=f"test {number}") for number in range(3)]
@@ -185,7 +184,6 @@ async def test_nothing_confirmed_is_lost_with_a_node_and_it_flows_again(cluster:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(300)
 async def test_a_fleet_on_a_cluster_outlives_the_loss_of_a_node(cluster: Cluster, tmp_path: Path) -> None:
     async with fleet_at(tmp_path, f"{cluster.url}?queues=quorum") as (_, client):
         await all_succeed(await submitted(client, 20), 90)

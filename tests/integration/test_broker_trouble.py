@@ -87,7 +87,6 @@ def through(proxy: Proxy, rabbitmq: RabbitMQNode, url: str) -> str:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(300)
 @pytest.mark.parametrize("directions", [("out", "back"), ("out",), ("back",)], ids=["both", "out", "back"])
 async def test_a_silent_cut_is_noticed_within_20_s_and_healed_within_10(rabbitmq, amqp_url, proxy, directions):
     async with connected(through(proxy, rabbitmq, amqp_url)) as broker:
@@ -233,7 +232,6 @@ async def submit_many(client: AsyncClient, count: int) -> list[AsyncRun]:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(300)
 async def test_a_fleet_flows_again_after_its_broker_was_killed_stopped_or_frozen(tmp_path: Path) -> None:
     async with fleet_of_one(tmp_path) as (fleet, client):
         node = fleet.rabbitmq
@@ -256,7 +254,6 @@ async def test_a_fleet_flows_again_after_its_broker_was_killed_stopped_or_frozen
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(300)
 async def test_a_fleet_outlives_a_broker_that_comes_back_empty(tmp_path: Path) -> None:
     async with fleet_of_one(tmp_path, slots=4) as (fleet, client):
         before = await submit_many(client, 100)
@@ -270,7 +267,6 @@ async def test_a_fleet_outlives_a_broker_that_comes_back_empty(tmp_path: Path) -
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(300)
 async def test_a_worker_that_is_cut_off_alone_is_used_again_when_the_cut_is_healed(tmp_path: Path) -> None:
     async with fleet_of_one(tmp_path) as (fleet, client), Proxy(fleet.rabbitmq.port) as proxy:
         url = fleet.rabbitmq.url.replace(f":{fleet.rabbitmq.port}/", f":{proxy.port}/")

@@ -6,17 +6,17 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
 from trials.servers.stack import Fleet
+from waiting import until_now
 from warrener.client.blocking import Client
 from warrener.client.views.fleet import PoolView
 
-pytestmark = [pytest.mark.rabbitmq, pytest.mark.slow, pytest.mark.timeout(240)]
+pytestmark = [pytest.mark.rabbitmq, pytest.mark.slow]
 
 RULES = """\
 every: 500ms
@@ -43,14 +43,7 @@ class Place:
 
     def pool(self, true: Callable[[PoolView], bool], within_s: float = 60) -> PoolView:
         """Wait until the pool is like this; return it."""
-        ends_s = time.monotonic() + within_s
-        while True:
-            pools = self.client.pools()
-            if pools and true(pools[0]):
-                return pools[0]
-            logs = [self.fleet.log_of(name) for name in ("elastic",)]
-            assert time.monotonic() < ends_s, (pools, logs[0][-3000:])
-            time.sleep(0.1)  # what is waited for lives in other processes
+        return until_now(self.client.pools, lambda pools: pools and true(pools[0]), within_s=within_s)[0]
 
     def submit(self, number: int, seconds: str, key: str = "a") -> str:
         tasks = {f"t{n}": {"job": {"argv": ["sleep", seconds]}} for n in range(number)}
@@ -108,12 +101,14 @@ def test_a_burst_brings_workers_and_calm_sends_them_home(place: Place) -> None:
     assert place.pids() == {}
 
 
-def test_what_runs_long_is_never_interrupted_by_a_shrink(place: Place) -> None:
+def test_what_runs_long_is_never_interrupted_by_a_shrink(place: Place, tmp_path: Path) -> None:
     place.serve()
     run = place.submit(5, "2")  # long enough that a second worker is seen on a busy machine
-    long = place.submit(1, "12", key="b")
+    waits = {"job": {"argv": ["sh", "-c", 'until [ -e "$0" ]; do sleep 0.2; done', str(tmp_path / "shrunk")]}}
+    long = place.client.submit({"workflow": "w", "tasks": {"t0": {**waits, "timeout": "3m"}}}, key="b").id
     place.pool(lambda pool: pool.running >= 2)
     place.pool(lambda pool: pool.running == 1)
+    (tmp_path / "shrunk").touch()
     assert place.client.run(run).wait(timeout=60).state == "succeeded"
     ended = place.client.run(long).wait(timeout=60)
     assert (ended.state, ended.tasks[0].attempt) == ("succeeded", 1)

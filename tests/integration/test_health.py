@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import socket
 import stat
 import subprocess
@@ -212,7 +213,9 @@ worker.run()
 
 def ask(fleet: Fleet, *words: str) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "warrener_services.cli", "health", *words]
-    return subprocess.run(command, env={**fleet.settings, "PATH": ""}, capture_output=True, text=True, check=False)
+    return subprocess.run(
+        command, env={**os.environ, **fleet.settings, "PATH": ""}, capture_output=True, text=True, check=False
+    )
 
 
 @pytest.mark.rabbitmq

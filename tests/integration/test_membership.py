@@ -20,7 +20,7 @@ from warrener.messages.heartbeats import Heartbeat
 from warrener.messages.hints import Members
 from warrener.messages.topology import control
 from warrener.messages.wire import decode
-from warrener.rules.tags import WorkerTag
+from warrener.rules.fleet.tags import WorkerTag
 from warrener.worker.host.beacon import Beacon
 from warrener_services.gateway.shown.roll import Roll
 from warrener_services.gossip.service import GossipService

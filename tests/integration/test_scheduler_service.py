@@ -509,6 +509,7 @@ async def test_a_scheduler_that_is_slow_to_begin_is_not_taken_for_dead(world: Wo
     async with world.scheduler(broker=Slow(world.connect(), BrokerUnavailable)):
         await wait_for_owner(world, "one")
         async with world.scheduler("two"):
+            await until(lambda: world.store.read(lambda tx: "two" in {row.name for row in tx.schedulers.all()}))
             await asyncio.sleep(3)  # three leases
             assert await owners(world) == {"one"}
             there.set()

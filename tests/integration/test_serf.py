@@ -25,7 +25,7 @@ from warrener.messages.heartbeats import RollCall
 from warrener.messages.hints import Members, MemberSeen
 from warrener.messages.topology import CONTROL, control
 from warrener.messages.wire import decode, encode
-from warrener.rules.membership import MemberNews, Membership, Notice, after
+from warrener.rules.fleet.membership import MemberNews, Membership, Notice, after
 from warrener.serfrpc import (
     CommandRejected,
     ConnectionLost,

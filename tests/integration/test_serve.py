@@ -13,6 +13,7 @@ import pytest
 
 from warrener.errors import InvalidSettings
 from warrener.runtime import crash
+from warrener_services import job_submission
 
 PROGRAM = """
 import asyncio, sys
@@ -138,7 +139,8 @@ def test_an_armed_crash_point_kills_at_the_pass_asked_for() -> None:
 
 
 def test_every_crash_point_of_the_worker_is_in_its_code() -> None:
-    source = "".join(path.read_text() for path in Path(crash.__file__).parents[1].glob("worker/**/*.py"))
+    places = Path(crash.__file__).parents[1] / "worker", Path(job_submission.__file__).parent
+    source = "".join(path.read_text() for place in places for path in place.rglob("*.py"))
     for name in crash.CRASH_POINTS:
         if name.startswith("worker."):
             assert f'crash_point("{name}")' in source

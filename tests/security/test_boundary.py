@@ -130,7 +130,7 @@ def test_text_that_postgresql_does_not_take_comes_to_no_row(rig: Rig, caller: Ha
     run = rig.submit({"a": call()})
     rig.deliver(caller.report(rig.take_order(), "failed", cause=Cause.ENV, message="no\0room", blames_host=True))
     assert rig.task(run).message == "no�room"
-    assert [one.reason for one in rig.engine.book.fleet.limits.penalties.values()] == ["no�room"]
+    assert [one.reason for one in rig.engine.book.fleet.restraints.penalties.values()] == ["no�room"]
     run = rig.submit({"a": job()})
     rig.deliver(CancelRuns(owner="me", runs=[run], reason="a\0b"))
     assert rig.task(run).message == "a�b"

@@ -6,9 +6,10 @@ from contextlib import suppress
 
 import pytest
 
-from rig import Hand, Rig, job
+from rig import Hand, Rig, begin, job
 from warrener.errors import StoreUnavailable
 from warrener.kinds import Kind
+from warrener.messages.submissions import CancelRuns
 from warrener.runs import RunState
 from warrener.store.runs import RunFilter
 from warrener.stores.queries.mail import read_headers
@@ -49,7 +50,6 @@ def test_a_damaged_task_keeps_no_other_from_its_end(damage: str, state: str) -> 
             rig.deliver(worker.report(rig.grant(worker, order)))
         rig.wait(seconds=40)
         assert rig.run(good).state == RunState.SUCCEEDED
-    rig.close()
 
 
 EDGES = (2**63 - 1, -(2**63), 253_402_300_800_000_000, "'yesterday'")
@@ -70,7 +70,6 @@ def test_a_run_at_an_impossible_moment_keeps_no_other_from_its_end(column: str, 
     rig.deliver(worker.report(rig.grant(worker, order)))
     assert rig.run(good).state == RunState.SUCCEEDED
     assert good in {run.id for run in rig.do(lambda tx: tx.runs.list(RunFilter()))}
-    rig.close()
 
 
 def test_a_run_whose_state_was_damaged_ends_as_its_tasks_do(rig: Rig) -> None:
@@ -94,4 +93,24 @@ def test_lists_in_lists_without_end_hide_nothing_else() -> None:
     rig.do(lambda tx: tx.runs._connection.exec_driver_sql(f"UPDATE runs SET params = '{endless}'"))
     assert rig.do(lambda tx: run_detail(tx, find_run(tx, run))).params == {"damaged": endless[:1_000]}
     assert read_headers(endless) == {}
-    rig.close()
+
+
+@pytest.mark.parametrize("damage", ["weight = -1", "policy = '[]'"])
+def test_a_run_is_cancelled_beside_its_damaged_task_which_frees_no_slots(damage: str) -> None:
+    rig, worker = Rig(), Hand("job-a", Kind.JOB)
+    rig.hire(worker)
+    run = begin(rig, {"a": job(), "b": job()}, max_parallel=1)
+    rig.grant(worker, rig.take_order("a"))
+    rig.do(lambda tx: tx.tasks._connection.exec_driver_sql(f"UPDATE tasks SET {damage} WHERE n = 0"))
+    rig.crash()
+    rig.deliver(CancelRuns(owner="me", runs=[run]))
+    assert rig.states(run) == {"a": "cancelling", "b": "cancelled"}
+    assert rig.engine.book.lanes["job"].in_flight == 1
+
+
+def test_a_task_that_adds_others_beside_a_damaged_one_fails_and_says_why(rig: Rig, worker: Hand) -> None:
+    run = rig.submit({"a": job(adds=True), "b": job(needs=["a"])})
+    grant = rig.grant(worker, rig.take_order("a"))
+    rig.do(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET section = '[1]' WHERE n = 1"))
+    rig.deliver(worker.report(grant, output={"tasks": {"x": job()}}))
+    assert "the row of b is damaged" in rig.task(run).message

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from jobs import Worker, running
-from trials.chaos.hostile import JOBS
+from trials.chaos.campaigns.hostile import JOBS
 from waiting import until
 from warrener.errors import TaskFailed
 

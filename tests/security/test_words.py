@@ -22,7 +22,7 @@ from warrener.messages.orders import MOST_HELD
 from warrener.messages.reports import Outcome
 from warrener.messages.submissions import RunRequest
 from warrener.messages.wire import decode
-from warrener.rules.penalties import Penalty
+from warrener.rules.fleet.penalties import Penalty
 from warrener.states import State
 from warrener_services.elastic.driver import Crew
 from warrener_services.elastic.fleet import FleetSeen
@@ -240,7 +240,8 @@ def test_invented_lanes_are_bounded(rig: Rig, victim: Hand) -> None:
 
 
 def test_so_are_the_lanes_of_what_somebody_submits(rig: Rig) -> None:
-    rig.submit({f"t{number}": {"call": {"function": f"app{number}.f"}} for number in range(1_100)})
+    for first in (0, 550):
+        rig.submit({f"t{n}": {"call": {"function": f"app{n}.f"}} for n in range(first, first + 550)})
     rig.wait(seconds=6)
     demand = rig.hints[-1]
     assert isinstance(demand, Demand)
@@ -296,7 +297,6 @@ def test_the_silent_make_room_for_new_workers() -> None:
     assert not fleet.hear(Hand("new").beat(), rig.now)
     fleet.turned_away = 0
     assert fleet.hear(Hand("new").beat(), rig.now + timedelta(seconds=40))
-    rig.close()
 
 
 def test_work_for_workers_under_a_penalty_grows_with_their_number_and_not_with_its_square() -> None:
@@ -306,7 +306,7 @@ def test_work_for_workers_under_a_penalty_grows_with_their_number_and_not_with_i
     def seconds(number: int) -> float:
         fleet = Fleet(most=number)
         penalty = Penalty("h", 5, 1, until, "disk", rig.now)
-        fleet.limits.penalties = {f"h{index}": penalty for index in range(number)}
+        fleet.restraints.penalties = {f"h{index}": penalty for index in range(number)}
         began_s = time.process_time()
         for index in range(number):
             fleet.hear(Hand(f"w{index}", Kind.JOB).beat(host=f"h{index}"), rig.now)
@@ -315,7 +315,6 @@ def test_work_for_workers_under_a_penalty_grows_with_their_number_and_not_with_i
         return time.process_time() - began_s
 
     small, large = min(seconds(1_000) for _ in range(3)), min(seconds(4_000) for _ in range(3))
-    rig.close()
     assert large < 6 * small
 
 

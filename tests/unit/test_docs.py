@@ -19,8 +19,10 @@ from warrener.settings.shown import meanings
 from warrener.states import State
 from warrener.stores.tables import metadata
 from warrener.workflows.fields.task_fields import TaskFields
+from warrener.workflows.planning import RunFacts
 from warrener.workflows.reading.yaml import read_workflow
 from warrener.workflows.schema import json_schema
+from warrener.workflows.targets_file.reading import read_targets
 from warrener.workflows.templates import filters
 from warrener_services.elastic.rules import read_rules
 
@@ -42,13 +44,17 @@ def _examples(language: str) -> list[ParameterSet]:
 
 
 @pytest.mark.parametrize("text", _examples("yaml"))
-def test_every_workflow_of_the_documentation_is_accepted(text: str, tmp_path: Path) -> None:
+def test_every_workflow_of_the_documentation_is_accepted_and_written_back_the_same(text: str, tmp_path: Path) -> None:
     if text.startswith("pools:"):
         (tmp_path / "elastic.yaml").write_text(text)
         assert read_rules(tmp_path / "elastic.yaml").pools
         return
+    if text.startswith("targets:"):
+        (tmp_path / "targets.yaml").write_text(text)
+        assert read_targets(tmp_path / "targets.yaml")
+        return
     assert text.startswith("workflow:"), "an example is a whole workflow"
-    assert read_workflow(text).task_names
+    assert read_workflow(Workflow.from_yaml(text).to_yaml()).digest == read_workflow(text).digest
 
 
 @pytest.mark.parametrize("path", sorted((ROOT / "examples").glob("*.yaml")), ids=lambda path: path.name)
@@ -59,6 +65,16 @@ def test_every_example_file_is_accepted(path: Path) -> None:
 @pytest.mark.parametrize("text", _examples("python"))
 def test_every_program_of_the_documentation_is_python(text: str) -> None:
     compile(text, "example", "exec")
+
+
+@pytest.mark.parametrize("page", ["branches.md", "maps.md"])
+def test_the_programs_that_need_no_server_run(page: str) -> None:
+    programs = [text for said, text in _BLOCK.findall((DOCS / page).read_text()) if said == "python"]
+    assert programs
+    for text in programs:
+        found: dict[str, Workflow] = {}
+        exec(text, found)
+        assert read_workflow(found["wf"].to_yaml()).plan({}, run=RunFacts("0123456789abcdef", "ana")).tasks
 
 
 def test_the_workflows_built_in_python_are_accepted() -> None:

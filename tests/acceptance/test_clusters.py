@@ -1,0 +1,172 @@
+"""A workflow whose jobs run by a real Slurm, or on a host behind a real sshd, though their worker is killed."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from batch_systems import shared_slurm
+from ssh_servers import shared_sshd
+from terminal import Terminal, until_ready
+from waiting import until_now
+
+COUNT = """\
+workflow: count
+tasks:
+  one:
+    job: {argv: [sh, -c, 'echo ran >> count; while [ ! -e go ]; do sleep 0.2; done; echo it is done']}
+  two:
+    needs: [one]
+    job: {argv: [sh, -c, 'wc -l < count > "$WARRENER_OUTPUT"']}
+"""
+
+
+FILES = """\
+workflow: files
+tasks:
+  bring:
+    stage: [{from: "file:words", to: data/words}]
+  sort:
+    needs: [bring]
+    job:
+      shell: |
+        umask 027
+        mkdir -p done/deep done/empty plots
+        sort data/words > done/deep/sorted
+        ln -s deep/sorted done/latest
+        printf '#!/bin/sh' > done/run; chmod 755 done/run
+        touch plots/a.png plots/b.png plots/waste
+        rm data/words; echo changed > data/other
+      inputs: [data]
+      outputs: [done, "plots/*.png"]
+  go-on:
+    needs: [sort]
+    job:
+      shell: |
+        umask 027
+        echo d >> done/deep/sorted; rm done/run
+        wc -l < data/words > done/count
+      inputs: [data, done]
+      outputs: [done]
+  fails:
+    needs: [go-on]
+    allow_failure: true
+    job: {argv: [sh, -c, "echo half > done/deep/sorted; exit 4"], inputs: [done], outputs: [done]}
+  forgets:
+    needs: [go-on]
+    allow_failure: true
+    job: {argv: [touch, new], inputs: [data/words], outputs: [new, nothing]}
+"""
+
+LEFT = {
+    "data": 0o755, "data/words": (0o644, "b\nc\na\n"),
+    "done": 0o750, "done/deep": 0o750, "done/deep/sorted": (0o640, "a\nb\nc\nd\n"), "done/latest": "deep/sorted",
+    "done/empty": 0o750, "done/count": (0o640, "3\n"),
+    "plots": 0o755, "plots/a.png": (0o640, ""), "plots/b.png": (0o640, ""),
+}  # fmt: skip
+
+
+def files_of_run(folder: Path) -> dict[str, object]:
+    """Return what a run has left: the modes of folders, the modes and texts of files, and where links lead."""
+    found: dict[str, object] = {}
+    for path in folder.rglob("*"):
+        mode = path.lstat().st_mode & 0o7777
+        there = mode if path.is_dir() else (mode, path.read_text())
+        found[str(path.relative_to(folder))] = str(path.readlink()) if path.is_symlink() else there
+    return found
+
+
+PLACES = {
+    "slurm": lambda folder: {"WARRENER_BATCH_SYSTEM": "slurm"},
+    "ssh": lambda folder: {"WARRENER_JOBS_AT": f"ssh://127.0.0.1:{shared_sshd().port}{folder}/there"},
+    "here": lambda folder: {},
+    "slurm by ssh": lambda folder: PLACES["slurm"](folder) | PLACES["ssh"](folder),
+}
+"""The settings that choose where jobs run."""
+
+
+@pytest.fixture
+def terminal(request: pytest.FixtureRequest, tmp_path: Path) -> Terminal:
+    terminal, cluster = Terminal.at(tmp_path), shared_slurm().env if "slurm" in request.param else {}
+    python = tmp_path / "python"  # a login by SSH does not know the private Slurm
+    python.write_text("\n".join(["#!/bin/sh", *(f"export {name}='{value}'" for name, value in cluster.items())]))
+    python.write_text(f'{python.read_text()}\nexec {sys.executable} "$@"\n')
+    python.chmod(0o755)
+    terminal.environment.update(cluster, WARRENER_SSH=str(shared_sshd().client))
+    terminal.environment.update(PLACES[request.param](tmp_path), WARRENER_SLOTS="50", WARRENER_JOBS_PYTHON=str(python))
+    (tmp_path / "count.yaml").write_text(COUNT)
+    return terminal
+
+
+@pytest.mark.parametrize("terminal", ["slurm", "ssh"], indirect=True)
+def test_a_workflow_runs_elsewhere_and_its_jobs_outlive_their_worker(terminal: Terminal) -> None:
+    up = terminal.starts("up")
+    try:
+        until_ready(up)
+        run = terminal.submits("count.yaml").split()[0]
+        (count,) = until_now(lambda: list(terminal.folder.glob("**/runs/*/count")))
+    finally:
+        up.kill()
+        up.communicate()
+    count.with_name("go").touch()
+    with terminal.beside_up():
+        assert "succeeded" in terminal.gets("status", run, "--watch")
+        assert "it is done" in terminal.gets("logs", run, "one")
+    assert count.read_text() == "ran\n"
+
+
+@pytest.mark.parametrize("terminal", PLACES, indirect=True)
+def test_a_workflow_that_names_its_files_gives_the_same_everywhere(terminal: Terminal) -> None:
+    (terminal.folder / "files.yaml").write_text(FILES)
+    (terminal.folder / "words").write_text("b\nc\na\n")
+    with terminal.beside_up():
+        run = terminal.submits("files.yaml").split()[0]
+        assert "succeeded" in terminal.gets("status", run, "--watch")
+        assert "its output nothing is not there" in terminal.gets("status", f"{run}/forgets")
+    assert files_of_run(terminal.folder / "state/site/runs" / run) == LEFT
+
+
+TARGETS = """\
+targets:
+  hpc:
+    defaults: {memory: 50MiB, time: 5m}
+    largest: {memory: 1GiB, time: 1h}
+    options: {partition: [large]}
+    init: ['module() { if [ "$2" = sim/1 ]; then export LOADEDMODULES=sim/1 SIM=loaded; fi; }']
+programs:
+  sim: {hpc: {argv: [printenv], modules: [sim/1]}}
+  broken: {hpc: {argv: [printenv], modules: [sim/2]}}
+"""
+NAMED = """\
+workflow: named
+tasks:
+  sim:
+    job:
+      program: sim
+      args: [SIM, SLURM_JOB_PARTITION, SLURM_MEM_PER_NODE]
+      target: hpc
+      options: {partition: large}
+  broken:
+    allow_failure: true
+    job: {program: broken, target: hpc}
+"""
+
+
+def test_users_name_what_admins_have_described_of_a_cluster(tmp_path: Path) -> None:
+    terminal = Terminal.at(tmp_path)
+    shared_slurm().run("scontrol", "create", "PartitionName=large", "Nodes=ALL", "State=UP")
+    terminal.environment.update(shared_slurm().env, WARRENER_BATCH_SYSTEM="slurm", WARRENER_TARGET="hpc")
+    (tmp_path / "targets.yaml").write_text(TARGETS)
+    (tmp_path / "named.yaml").write_text(NAMED)
+    (tmp_path / "wrong.yaml").write_text(NAMED.replace("partition: large", "partition: small"))
+    with terminal.beside_up():
+        assert "Version 1 holds" in terminal.gets("targets", "apply", "targets.yaml")
+        refused = terminal.types("submit", "wrong.yaml")
+        assert refused.returncode == 2
+        assert "jobs on hpc cannot have the partition 'small'; there are large" in refused.stderr
+        run = terminal.submits("named.yaml").split()[0]
+        assert "succeeded" in terminal.gets("status", run, "--watch")
+        assert terminal.gets("logs", run, "sim").split() == ["loaded", "large", "50"]
+        assert "the module sim/2 cannot be loaded on this host" in terminal.gets("status", f"{run}/broken")
