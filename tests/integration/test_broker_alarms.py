@@ -153,14 +153,14 @@ async def test_a_fleet_outlives_an_alarm_and_loses_nothing(tmp_path: Path) -> No
             await first.wait(30)
             async with alarm(fleet.rabbitmq):
                 during = [await client.submit(WORKFLOW, {"code": number % 2}) for number in range(10)]
-                health = await client.health()
-                assert (health.store, health.broker) == (True, False)
+                health = await until(client.health, lambda health: not health.broker)
+                assert health.store
                 assert "is blocked: memory alarm (low on memory)" in health.broker_trouble
                 assert (await during[0].status()).state != "succeeded"
                 await until(lambda: "the broker is blocked" in fleet.log_of("scheduler"))
             ends = [(await run.wait(30)).state for run in during]
             assert ends == ["succeeded", "failed"] * 5
-            assert (await client.health()).broker
+            await until(client.health, lambda health: health.broker)  # the gateway keeps an answer for a second
     finally:
         await asyncio.to_thread(fleet.__exit__, None, None, None)
 
