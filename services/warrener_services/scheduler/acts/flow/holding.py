@@ -84,12 +84,13 @@ def let_go(tick: Tick, run: RunRow) -> bool:
     if run.paused_at is not None:
         return True
     throttle = tick.book.throttles.get(run.id)
-    stored = tick.tx.tasks.held_of_run(run.id, _AT_ONCE, [] if throttle is None else throttle.full)
-    rows = {row.ref: row for row in (*map(tick.row, stored), *tick.touched(run.id))}  # a pause of this very tick, too
+    stored = [*map(tick.row, tick.tx.tasks.held_of_run(run.id, _AT_ONCE, [] if throttle is None else throttle.full))]
+    rows = {row.ref: row for row in (*stored, *tick.touched(run.id))}  # a pause of this very tick, too
     held = [row for row in rows.values() if _is_held(row)]
     for row in held:
         go_on(tick, row)
-    return _or_next_tick(tick, is_done=len(stored) < _AT_ONCE or all(map(_is_held, held)))
+    # Also rows that this tick had moved before hide others behind them, until the store knows.
+    return _or_next_tick(tick, is_done=len(stored) < _AT_ONCE or all(map(_is_held, (*stored, *held))))
 
 
 def _or_next_tick(tick: Tick, *, is_done: bool) -> bool:

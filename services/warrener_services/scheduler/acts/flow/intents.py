@@ -246,13 +246,16 @@ def _change(tick: Tick, run: RunRow, intent: Intent) -> bool:
 
 def _rescue(tick: Tick, run: RunRow, intent: Intent) -> bool:
     """Take over what an earlier run has done, and let a new one begin with the rest."""
-    done = json.loads(intent.detail or "{}")["done"]
     if run.state in FINAL:
         return True
+    if run.state == RunState.ACCEPTED:
+        return False
+    if run.state == RunState.RUNNING and run.paused_at is None:
+        return let_go(tick, run)  # an earlier tick has taken over, and let the first tasks go
     rows = {row.name: tick.row(row) for row in tick.tx.tasks.of_run(run.id)}
-    if run.state == RunState.ACCEPTED or len(rows) < run.tasks:
+    if len(rows) < run.tasks:
         return False  # not all of it is in the store yet
-    for name, output in done.items():
+    for name, output in json.loads(intent.detail or "{}")["done"].items():
         row = rows.get(name)
         # A map, or a question to a person, may be open by now; the run is paused, and nothing has come of it.
         if row is not None and row.state in (State.WAITING, State.DEFERRED) and not is_said(row.policy, "closes"):

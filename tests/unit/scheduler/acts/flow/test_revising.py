@@ -18,6 +18,7 @@ from warrener.workflows import items
 from warrener.workflows.definition import Definition
 from warrener.workflows.submission import definition_row
 from warrener_services.gateway.shown.found import find_run, run_detail
+from warrener_services.scheduler.acts.flow import holding
 
 TASKS: dict[str, Any] = {
     "first": call(args={"x": "{{ params.x }}"}),
@@ -441,6 +442,26 @@ def test_a_task_stays_done_though_its_need_runs_again_for_its_files(rig: Rig, ca
         rig.wait(seconds=1)
     assert [order.task_name for order in rig.orders] == ["make"]
     end(rig, caller, "make", "rest")
+    assert rig.run(run).state == RunState.SUCCEEDED
+    rig.check()
+
+
+def rescue(rig: Rig, tasks: dict[str, Any], done: dict[str, Any], **top: Any) -> RunId:
+    run = accept(rig, tasks, paused=True, **top)
+    wish = Wish(run, "rescue", rig.now, None, json.dumps({"done": done}))
+    rig.do(lambda tx: tx.write(Changes(wanted=[wish])))
+    for _ in range(4):
+        rig.wait(seconds=1)
+    return run
+
+
+@pytest.mark.parametrize("top", [{}, {"max_parallel": 1}])
+def test_the_rest_begins_behind_more_done_tasks_than_a_tick_lets_go(
+    rig: Rig, caller: Hand, monkeypatch: pytest.MonkeyPatch, top: dict[str, Any]
+) -> None:
+    monkeypatch.setattr(holding, "_AT_ONCE", 2)
+    run = rescue(rig, {name: call() for name in "abcde"}, dict.fromkeys("abcd"), **top)
+    finish(rig, caller, "e")
     assert rig.run(run).state == RunState.SUCCEEDED
     rig.check()
 
