@@ -325,7 +325,11 @@ class Tick:
 
     def ends_of(self, run: RunId, packed: Mapping[str, Any]) -> Ends:
         """Return the ends that a packed section asks for, as this tick left them. Raises TaskFailed(TEMPLATE)."""
-        return ends_of(self.tx, run, packed, self.ended, self._maps | self._new_maps)
+        work = Effort()
+        try:
+            return ends_of(self.tx, run, packed, self.ended, self._maps | self._new_maps, work=work)
+        finally:
+            self.deciding += work.done
 
     def reserved(self, run: RunId) -> Iterator[int]:
         """Yield numbers that this tick has given to tasks of a run, and the last ones that its maps have reserved."""

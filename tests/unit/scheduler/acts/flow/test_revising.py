@@ -466,6 +466,22 @@ def test_the_rest_begins_behind_more_done_tasks_than_a_tick_lets_go(
     rig.check()
 
 
+def test_a_rescued_map_hands_on_no_more_than_one_that_ran(rig: Rig) -> None:
+    tasks = {"map": call(for_each=[1]), "use": call(args={"x": "{{ tasks.map.output[0] }}"})}
+    run = rescue(rig, tasks, {"map": [0] * 1_100_000})
+    assert "the outputs of the items of 'map' have 2,200,001 bytes" in (rig.task(run, 1).message or "")
+
+
+def test_tasks_that_read_a_long_output_begin_over_several_ticks(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("warrener_services.scheduler.tick.tick.MOST_PLANNING", 10_000_000)
+    users = {f"use{n}": call(args={"x": "{{ tasks.map.output[0] }}"}) for n in range(8)}
+    run = rescue(rig, {"map": call(for_each=[1]), **users}, {"map": [0] * 250_000})
+    assert State.WAITING in rig.states(run).values()
+    for _ in range(8):
+        rig.wait(seconds=1)
+    assert State.WAITING not in rig.states(run).values()
+
+
 def test_a_run_succeeds_without_the_failed_tasks_that_were_taken_out(rig: Rig, caller: Hand) -> None:
     run = begin(rig, {**TASKS, "each": call(for_each=[1]), "other": call()}, params=PARAMS)
     rig.wait(seconds=1)
