@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -10,7 +11,7 @@ import pytest
 from warrener.errors import InvalidWorkflow, Refused
 from warrener.workflows.definition import Definition
 from warrener_services.cli.options import split_task
-from warrener_services.cli.runs.arguments import read_definition, read_moment, read_params
+from warrener_services.cli.runs.arguments import read_definition, read_mapping, read_moment, read_params
 
 DEFINITION = Definition.parse(
     {
@@ -74,3 +75,10 @@ def test_a_file_of_parameters_must_be_there_and_a_mapping(tmp_path: Path) -> Non
 def test_a_folder_is_no_workflow(tmp_path: Path) -> None:
     with pytest.raises(InvalidWorkflow, match="is a folder"):
         read_definition(str(tmp_path))
+
+
+@pytest.mark.parametrize("output", ["a\x85b \u2028 c", "\x7f", {"k" * 2_000: 1}, json.loads("[" * 70 + "]" * 70)])
+def test_a_rescue_file_is_read_as_it_was_written(tmp_path: Path, output: object) -> None:
+    file = tmp_path / "done"
+    file.write_text(json.dumps({"output": output}, indent=1, ensure_ascii=False), encoding="utf-8")
+    assert read_mapping(str(file), is_json=True) == {"output": output}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime
@@ -76,18 +77,28 @@ def _params_file(file: Path) -> dict[str, Json]:
     return read_mapping(str(file), f"--params {file}")
 
 
-def read_mapping(file: str, named: str | None = None) -> dict[str, Json]:
-    """Read a mapping from a file, or from stdin for `-`; raises Refused, which names it."""
+def read_mapping(file: str, named: str | None = None, *, is_json: bool = False) -> dict[str, Json]:
+    """Read a mapping from a file, or from stdin for `-`; raises Refused, which names it.
+
+    `is_json`: a program wrote it, so JSON is tried first. YAML changes some characters of JSON, and refuses others.
+    """
     named = named or file
     try:
         text = sys.stdin.read() if file == "-" else Path(file).read_text(encoding="utf-8-sig")
     except (OSError, UnicodeDecodeError) as error:
         reason = error.strerror if isinstance(error, OSError) else "it is no text in UTF-8"
         raise Refused(f"{named}: cannot be read: {reason}") from error
-    value, _ = read_yaml(text, file)
+    value = _json_or_yaml(text, file) if is_json else read_yaml(text, file)[0]
     if not isinstance(value, Mapping):
         raise Refused(f"{named}: expected a mapping of names to values")
     return dict(value)
+
+
+def _json_or_yaml(text: str, file: str) -> Json:
+    try:
+        return json.loads(text)
+    except (ValueError, RecursionError):
+        return read_yaml(text, file)[0]
 
 
 def _value(definition: Definition, name: str, text: str) -> Json:

@@ -80,7 +80,7 @@ def submit(
     values = read_params(definition, param or [], params)
     more: dict[str, Any] = {"key": key, "priority": priority, "logical_time": moment, "tags": tag or (), "note": note}
     if rescue is not None:
-        more["rescue"] = read_mapping(rescue, f"--rescue {rescue}")
+        more["rescue"] = read_mapping(rescue, f"--rescue {rescue}", is_json=True)
     if rescue_to is not None and not watch:
         raise Refused("--rescue-to goes with --watch; of any run, `warrener rescue` writes the same file")
     if param_file is None:
