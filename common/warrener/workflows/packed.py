@@ -108,6 +108,12 @@ def is_done(packed: Mapping[str, Json], ends: Ends, output: Json, *, work: Effor
         raise TaskFailed(Cause.TEMPLATE, f"task '{packed['task']}', repeat.until: {problem}") from problem
 
 
+def cases_of(packed: Mapping[str, Json]) -> list[str]:
+    """Return the cases that a switch may choose."""
+    switch = packed["template"]
+    return sorted({*switch["cases"].values(), switch.get("default")} - {None})
+
+
 def chosen_case(packed: Mapping[str, Json], ends: Ends, *, work: Effort | None = None) -> str:
     """Return the case that a switch chooses. Raises TaskFailed(TEMPLATE) if there is none, or it cannot be computed."""
     switch, context, budget = packed["template"], context_of(packed, ends), Budget(work=work)

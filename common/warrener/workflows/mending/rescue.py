@@ -17,10 +17,11 @@ from warrener.kinds import MAX_OUTPUT_BYTES, Kind
 from warrener.rules.behind import all_behind, successors_of
 from warrener.rules.joins import BEGAN, EACH, WELL
 from warrener.states import State
-from warrener.values.json_text import Json, compact
+from warrener.values.json_text import Json, compact, in_letters
 from warrener.values.problems import printable
 from warrener.workflows.definition import Definition
 from warrener.workflows.mending.revision import with_all_added
+from warrener.workflows.packed import cases_of
 from warrener.workflows.planning import Plan, TaskPlan
 from warrener.workflows.sections import has_scheme
 
@@ -78,7 +79,7 @@ def _digest(plan: Plan, task: TaskPlan, known: Mapping[int, str]) -> str:
 
 def too_long_output(output: Json) -> str | None:
     """Return the problem of an output that is longer than that of a worker may be; None if it is not."""
-    if (length := len(compact(output))) <= MAX_OUTPUT_BYTES:
+    if (length := len(in_letters(output).encode(errors="replace"))) <= MAX_OUTPUT_BYTES:
         return None
     return f"it has {length:,} bytes as JSON, and {MAX_OUTPUT_BYTES:,} at most are kept: give the path of a file"
 
@@ -129,6 +130,9 @@ def still_done(plan: Plan, rescue: Mapping[str, Json], *, has_added: bool = Fals
     now = digests(plan)
     same = {name for name, one in tasks.items() if one["digest"] == now.get(name)}
     same -= {task.name for task in plan.tasks if task.policy.adds and not has_added}
+    same -= {
+        task.name for task in plan.tasks if task.name in same and _is_no_case(task, tasks[task.name].get("output"))
+    }
     changed = (
         task.n
         for task in plan.tasks
@@ -137,6 +141,11 @@ def still_done(plan: Plan, rescue: Mapping[str, Json], *, has_added: bool = Fals
     rest = _again(plan, changed, tasks.keys()) | {task.n for task in plan.tasks if task.name not in same}
     rest = _with_files(plan, rest)
     return {task.name: tasks[task.name].get("output") for task in plan.tasks if task.n not in rest}
+
+
+def _is_no_case(task: TaskPlan, output: Json) -> bool:
+    """Tell whether a task is a switch that cannot have chosen this: all of its branches would be skipped."""
+    return task.kind is Kind.SWITCH and output not in cases_of(task.section)
 
 
 # ── files: they stay in the folder of the old run ───────────────────────────────────────────────────────────────

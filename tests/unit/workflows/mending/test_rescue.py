@@ -81,6 +81,23 @@ def test_an_output_is_no_longer_than_that_of_a_worker() -> None:
         still_done(plan(TASKS), {"workflow": "w", "tasks": given})
 
 
+def test_an_output_is_as_long_as_a_worker_counts_it() -> None:
+    given: dict[str, Json] = {"a": {"digest": digests(plan(TASKS))["a"], "output": "é" * 30_000}}
+    assert still_done(plan(TASKS), {"workflow": "w", "tasks": given}) == {"a": "é" * 30_000}
+
+
+@pytest.mark.parametrize("output", ["two", None, ["one"], {}])
+def test_a_switch_chooses_anew_if_its_output_is_none_of_its_cases(output: Json) -> None:
+    switch = {"switch": {"on": "params.x", "cases": {"1": "one"}}}
+    its = plan({"s": switch, "b": {**CALL, "needs": [{"task": "s", "case": "one"}]}, "c": CALL})
+
+    def done(case: Json) -> set[str]:
+        tasks = {name: {"digest": digest, "output": case} for name, digest in digests(its).items()}
+        return {*still_done(its, {"workflow": "w", "tasks": tasks})}
+
+    assert (done("one"), done(output)) == ({"s", "b", "c"}, {"c"})
+
+
 CALL = {"call": {"function": "demo.f"}}
 MADE = {
     "make": CALL,

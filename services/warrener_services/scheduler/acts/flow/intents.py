@@ -19,6 +19,7 @@ from warrener.store.tasks import TaskRow
 from warrener.values.bounds import storable
 from warrener.values.json_text import compact
 from warrener.workflows.fields.policy import is_said
+from warrener.workflows.packed import cases_of
 from warrener.workflows.throttles import works_within
 from warrener_services.scheduler.acts.large_runs import LARGE_TASKS
 from warrener_services.scheduler.tick.tick import Tick
@@ -303,8 +304,7 @@ def _skip(tick: Tick, run: RunRow, intent: Intent) -> bool:
 
 def _refuse_other_case(switch: TaskRow, output: Any) -> None:
     """Raise Unfit unless an output names a case of a switch: else every branch would be skipped without a word."""
-    fields = json.loads(switch.section)["template"]
-    cases = sorted({*fields["cases"].values(), fields.get("default")} - {None})
+    cases = cases_of(json.loads(switch.section))
     if output not in cases:
         raise Unfit(f"the output of {switch.name} is the case that it chooses; give one of {compact(cases[:20])}")
 
