@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self
 
 from warrener.client import address, answers, requests
 from warrener.client.calling import Calling
-from warrener.client.deployment import Deployment
+from warrener.client.deployment import DeploymentQuestions
 from warrener.client.pages import Pages
 from warrener.client.requests import Ask, Identified
 from warrener.client.views.fleet import Health
@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from warrener.workflows.python.builder import Workflow
 
 
-class Client(Calling, Deployment, Pages):
+class Client(Calling, DeploymentQuestions, Pages):
     """A connection to the gateway; safe to use from several threads."""
 
     def __init__(

@@ -21,7 +21,7 @@ from warrener.client.views.fleet import (
 from warrener.values.json_text import Json
 
 
-class Deployment(ABC):
+class DeploymentQuestions(ABC):
     """The questions of `Client` about the deployment."""
 
     @abstractmethod
@@ -137,7 +137,7 @@ class Deployment(ABC):
         return answers.read(AlertDetail, self._ask(Ask("POST", "/alerts/test", safe=False)))
 
 
-class AsyncDeployment(ABC):
+class AsyncDeploymentQuestions(ABC):
     """The questions of `AsyncClient` about the deployment."""
 
     @abstractmethod

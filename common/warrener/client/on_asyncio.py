@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self
 
 from warrener.client import address, answers, requests
 from warrener.client.calls import AsyncCalling, Calls
-from warrener.client.deployment import AsyncDeployment
+from warrener.client.deployment import AsyncDeploymentQuestions
 from warrener.client.pages import AsyncPages
 from warrener.client.requests import Ask, Identified
 from warrener.client.together import Together
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from warrener.workflows.python.builder import Workflow
 
 
-class AsyncClient(AsyncCalling, AsyncDeployment, AsyncPages):
+class AsyncClient(AsyncCalling, AsyncDeploymentQuestions, AsyncPages):
     """A connection to the gateway, for programs on asyncio; the methods are those of `Client`."""
 
     def __init__(

@@ -16,7 +16,7 @@ from warrener.values.sizes import binary_size_text
 _OF_BYTES = frozenset({"memory", "disk"})
 
 
-class Terms(NamedTuple):
+class JobTerms(NamedTuple):
     """The terms for one job, which are kept as JSON. `defaults` and `largest` have resources without the time."""
 
     target: str
@@ -32,12 +32,12 @@ class Terms(NamedTuple):
     """Why the target does not take the job."""
 
 
-def read_terms(said: Mapping[str, Json]) -> Terms:
+def read_terms(said: Mapping[str, Json]) -> JobTerms:
     """Read terms as they were kept, perhaps by a later release."""
-    return Terms(**{name: value for name, value in said.items() if name in Terms._fields})
+    return JobTerms(**{name: value for name, value in said.items() if name in JobTerms._fields})
 
 
-def settled(body: Mapping[str, Json], terms: Terms, path: Path, problems: list[Problem]) -> dict[str, Json]:
+def settled(body: Mapping[str, Json], terms: JobTerms, path: Path, problems: list[Problem]) -> dict[str, Json]:
     """Return the body of a job's orders with what its target gives; too large wishes become problems."""
     if terms.refusal:
         problems.append(Problem(path, terms.refusal))
@@ -53,7 +53,7 @@ def settled(body: Mapping[str, Json], terms: Terms, path: Path, problems: list[P
     return settled | ({"setup": setup} if setup else {})
 
 
-def too_much(resources: Mapping[str, Json], terms: Terms, path: Path) -> list[Problem]:
+def too_much(resources: Mapping[str, Json], terms: JobTerms, path: Path) -> list[Problem]:
     """Return a problem for each resource of which a job asks more than its target gives."""
     found = []
     for name, asked in resources.items():
@@ -64,7 +64,7 @@ def too_much(resources: Mapping[str, Json], terms: Terms, path: Path) -> list[Pr
     return found
 
 
-def _too_long(body: Mapping[str, Json], terms: Terms, path: Path) -> Iterator[Problem]:
+def _too_long(body: Mapping[str, Json], terms: JobTerms, path: Path) -> Iterator[Problem]:
     """Yield the times beside the timeout of a job that are longer than it may run."""
     for part, name in (("after", "timeout"), ("checkpoint", "grace")):
         asked_s = body.get(part, {}).get(name, 0)

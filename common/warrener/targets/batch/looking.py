@@ -20,9 +20,9 @@ from warrener.targets.batch.folders import BatchFolders
 from warrener.targets.batch.news import News
 from warrener.targets.batch.queue import Queue, pending
 from warrener.targets.batch.signs import Signs, hand_over, read_signs, taken_by_nobody
-from warrener.targets.batch.starting import Starter
+from warrener.targets.batch.starting import BatchStarter
 from warrener.targets.batch.submitting import Patience, Present
-from warrener.targets.batch.system import BatchSystem, Member, Row
+from warrener.targets.batch.system import BatchMember, BatchSystem, Row
 
 _NOT_SUBMITTED: Final = Seen("waiting", "it is not submitted yet")
 
@@ -62,7 +62,7 @@ class Looker:
     """Tells the states of attempts, from their files and from what the batch system says."""
 
     def __init__(
-        self, attempts: Path, folders: BatchFolders, system: BatchSystem, queue: Queue, starter: Starter, *,
+        self, attempts: Path, folders: BatchFolders, system: BatchSystem, queue: Queue, starter: BatchStarter, *,
         patience: Patience,
     ) -> None:  # fmt: skip
         self._attempts, self._folders, self._news = attempts, folders, News(attempts)
@@ -218,13 +218,13 @@ class Looker:
             return Seen("waiting", why)
         return await self._never_begins(one, Ended(0, 0.0, "refused", why))
 
-    def _rows_of(self, signs: Signs, members: Collection[Member]) -> Sequence[Row]:
+    def _rows_of(self, signs: Signs, members: Collection[BatchMember]) -> Sequence[Row]:
         """Return the job that has an attempt, or all those that could still take it."""
         if signs.owner is not None:
             return [row for row in self._queue.rows(signs.owner.member) if row.id == signs.owner.id]
         return [row for member in members for row in self._queue.rows(member)]
 
-    async def _gone(self, one: Known, signs: Signs, rows: Sequence[Row], members: Collection[Member]) -> State:
+    async def _gone(self, one: Known, signs: Signs, rows: Sequence[Row], members: Collection[BatchMember]) -> State:
         """Judge an attempt that the batch system does not have at work, and that has told no end."""
         present = Seen("running") if signs.has_begun else Seen("waiting", self._queue.silence or "it was submitted")
         looked_s = self._queue.looked_s

@@ -11,7 +11,7 @@ import structlog
 from warrener.target import CannotTell
 from warrener.targets.batch.reach import Reach
 from warrener.targets.batch.submitting import Patience
-from warrener.targets.batch.system import PENDING, BatchSystem, Member, Row
+from warrener.targets.batch.system import PENDING, BatchMember, BatchSystem, Row
 
 log = structlog.get_logger(__name__)
 
@@ -38,7 +38,7 @@ class Queue:
         self._ask_at_s = 0.0
         self._asking: asyncio.Task[None] | None = None
 
-    def rows(self, member: Member) -> Sequence[Row]:
+    def rows(self, member: BatchMember) -> Sequence[Row]:
         return self._batches.get(member.batch, {}).get(member.place, ())
 
     def rows_of_batch(self, batch: str) -> Iterable[Row]:

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from warrener.files.regular import entered, read_regular
 from warrener.target import Ended
 from warrener.targets import attempt_folder as disk
-from warrener.targets.batch.system import Member
+from warrener.targets.batch.system import BatchMember
 from warrener.targets.runner import TOLD_BY_OTHERS
 
 _SIGNALLED = frozenset(code for number in (signal.SIGTERM, signal.SIGKILL) for code in (-number, 128 + number))
@@ -22,7 +22,7 @@ _SIGNALLED = frozenset(code for number in (signal.SIGTERM, signal.SIGKILL) for c
 class Owner(NamedTuple):
     """The job that has an attempt, by its place and its number, and the node that it runs on."""
 
-    member: Member
+    member: BatchMember
     id: str
     node: str = ""
 
@@ -89,6 +89,6 @@ def _read_owner(folder: Path) -> str:
 def _owner(text: str) -> Owner | None:
     match text.split(" "):
         case [batch, place, number, *node] if place.isdecimal():
-            return Owner(Member(batch, int(place)), number, " ".join(node))
+            return Owner(BatchMember(batch, int(place)), number, " ".join(node))
         case _:
             return None

@@ -17,11 +17,11 @@ from warrener.targets.batch.folders import Attempt, BatchFolders, Kept
 from warrener.targets.batch.news import news_of_end
 from warrener.targets.batch.signs import taken_by_nobody
 from warrener.targets.batch.submitting import Submitter
-from warrener.targets.batch.system import BatchSystem, Member, Never, Wait
+from warrener.targets.batch.system import BatchMember, BatchSystem, Never, Wait
 from warrener.targets.keepers import KeeperFolder
 
 
-class Starter:
+class BatchStarter:
     """Starts attempts, and knows in which batches they are. `attempts` is the folder of their folders."""
 
     def __init__(
@@ -32,7 +32,7 @@ class Starter:
         self._system, self._submitter = system, submitter
         self._bad_nodes = BadNodes()
         self._is_recalled = False
-        self._members: dict[str, tuple[Member, ...]] = {}
+        self._members: dict[str, tuple[BatchMember, ...]] = {}
         """The places of attempts in batches, by the names of their folders."""
         self._attempts_of: defaultdict[str, set[str]] = defaultdict(set)
         """The attempts of each batch that are not forgotten."""
@@ -98,7 +98,7 @@ class Starter:
                     if kept.id is None:
                         self._doubtful[kept.batch.name] = kept
 
-    def members_of(self, ref: AttemptRef) -> Collection[Member]:
+    def members_of(self, ref: AttemptRef) -> Collection[BatchMember]:
         """Return the places of an attempt in batches, those of earlier lives included."""
         return self._members.get(ref.file_name, ())
 
@@ -129,7 +129,7 @@ class Starter:
         if not isinstance(answer, Kept):  # its attempts are in no batch now
             for index, attempt in enumerate(kept.members):
                 if attempt in self._members:
-                    here = Member(name, index)
+                    here = BatchMember(name, index)
                     self._members[attempt] = tuple(one for one in self._members[attempt] if one != here)
         return answer
 
@@ -147,5 +147,5 @@ class Starter:
     def _remember(self, kept: Kept, attempts: Collection[str]) -> None:
         self._attempts_of[kept.batch.name].update(attempts)
         for attempt in attempts:
-            here = Member(kept.batch.name, kept.members.index(attempt))
+            here = BatchMember(kept.batch.name, kept.members.index(attempt))
             self._members[attempt] = (*self._members.get(attempt, ()), here)

@@ -88,7 +88,7 @@ class Doubt(NamedTuple):
 Submitted = Taken | Wait | TooMany | Never | Doubt
 
 
-class Member(NamedTuple):
+class BatchMember(NamedTuple):
     """A member of a batch, by the name of the batch and its place there."""
 
     batch: str
@@ -106,7 +106,7 @@ class Row(NamedTuple):
     One that is `held` waits for a person, and one that is `never` will not start as it is.
     """
 
-    member: Member
+    member: BatchMember
     batch_id: str
     id: str
     phase: Phase

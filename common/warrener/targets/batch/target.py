@@ -28,7 +28,7 @@ from warrener.targets.batch.folders import BatchFolders
 from warrener.targets.batch.looking import Known, Looker
 from warrener.targets.batch.queue import Queue, pending
 from warrener.targets.batch.reach import Reach
-from warrener.targets.batch.starting import Starter
+from warrener.targets.batch.starting import BatchStarter
 from warrener.targets.batch.submitting import AS_USUAL, Patience, Submitter
 from warrener.targets.batch.system import BatchSystem, Row
 from warrener.targets.keepers import AGAIN_S, KeeperFolder
@@ -63,7 +63,7 @@ class BatchTarget:
             reach, system.wants_fewer, looks_a_minute=patience.looks_a_minute, acts_a_second=patience.acts_a_second
         )
         submitter = Submitter(self._folders, system, reach, patience, lambda: self._looker.present)
-        self._starter = Starter(self._attempts, system, submitter, self._folders, heeds_s=heeds_s, keeper=keeper)
+        self._starter = BatchStarter(self._attempts, system, submitter, self._folders, heeds_s=heeds_s, keeper=keeper)
         self._queue = Queue(system, reach, patience, self._cancel_stopped)
         self._looker = Looker(self._attempts, self._folders, system, self._queue, self._starter, patience=patience)
         self._starting: dict[AttemptRef, asyncio.Task[Started | Postponed]] = {}

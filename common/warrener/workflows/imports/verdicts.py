@@ -30,7 +30,7 @@ _MAX_PROBLEMS = 5_000
 
 
 @dataclass(slots=True)
-class Verdict:
+class LineVerdict:
     """The answer for one line, with its reasons."""
 
     line: Line
@@ -52,10 +52,10 @@ class Verdicts:
     """Collects the verdicts and the problems of one import. A line of which nobody complains is carried over."""
 
     def __init__(self) -> None:
-        self._lines: dict[Line, Verdict] = {}
+        self._lines: dict[Line, LineVerdict] = {}
         self._problems: list[Problem] = []
 
-    def __iter__(self) -> Iterator[Verdict]:
+    def __iter__(self) -> Iterator[LineVerdict]:
         """Go through the verdicts by line, and file by file in the order in which these were read."""
         files = {line.file: n for n, line in enumerate(reversed(self._lines))}
         return iter(sorted(self._lines.values(), key=lambda one: (-files[one.line.file], one.line.number)))
@@ -68,11 +68,11 @@ class Verdicts:
         if line not in self._lines:
             if len(self._lines) >= MAX_LINES:
                 raise InvalidWorkflow([f"{line}: an import has at most {MAX_LINES:,} lines in all its files"])
-            self._lines[line] = Verdict(line, text)
+            self._lines[line] = LineVerdict(line, text)
 
     def judge(self, line: Line, answer: Answer, reason: str) -> None:
         """Say what is lost of a line. The worst answer stands; a line that serves many tasks says each reason once."""
-        verdict = self._lines.setdefault(line, Verdict(line, ""))
+        verdict = self._lines.setdefault(line, LineVerdict(line, ""))
         if _ORDER[answer] > _ORDER[verdict.answer]:
             verdict.answer = answer
         if reason not in verdict.reasons and len(verdict.reasons) < _MOST_REASONS:

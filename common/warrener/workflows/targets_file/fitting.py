@@ -25,7 +25,7 @@ from warrener.workflows.planning import MAX_PLAN_BYTES, Plan, TaskPlan
 from warrener.workflows.resources import AskedResources
 from warrener.workflows.sections import OPEN
 from warrener.workflows.targets_file.described import Described, TargetFields, amounts
-from warrener.workflows.terms import Terms, settled, too_much
+from warrener.workflows.terms import JobTerms, settled, too_much
 
 
 def fitted(plan: Plan, described: Described, *, late: bool = False) -> Plan:
@@ -99,7 +99,7 @@ class _Fitting:
     def _fit(self, task: TaskPlan, problems: list[Problem]) -> TaskPlan:
         terms = _terms(task, self.described, problems)
         if problems and self.late and "template" in task.section:
-            terms = Terms(terms.target, refusal=problems[0].says)
+            terms = JobTerms(terms.target, refusal=problems[0].says)
             problems.clear()
         if problems:
             return task
@@ -118,7 +118,7 @@ class _Fitting:
         return self._policies[key]
 
 
-def _terms(task: TaskPlan, described: Described, problems: list[Problem]) -> Terms:
+def _terms(task: TaskPlan, described: Described, problems: list[Problem]) -> JobTerms:
     """Return the terms of a job's target, and check the job by them as far as its templates allow."""
     written: Mapping[str, Json] = task.section.get("template", task.section)
     path: Path = ("tasks", task.name, "job")
@@ -132,12 +132,12 @@ def _terms(task: TaskPlan, described: Described, problems: list[Problem]) -> Ter
     if target is None:
         says = f"there is no target '{printable(name)}' in this deployment"
         problems.append(Problem((*path, "target"), says, name, [*described.targets, HERE]))
-        return Terms(name)
+        return JobTerms(name)
     if places and name not in places:
         says = f"{printable(program)} is on {' and '.join(sorted(places))}, not on {name}{_hint(name)}"
         problems.append(Problem((*path, "program"), says))
     there = places.get(name)
-    terms = Terms(
+    terms = JobTerms(
         name, there.argv if there else (), target.init, there.modules if there else (),
         target.usual, target.most, target.longest_s,
     )  # fmt: skip

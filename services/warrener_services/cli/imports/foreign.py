@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from warrener.errors import Refused
 from warrener.files.folder import Folder
 from warrener.workflows.imports.oozie.importing import import_oozie
-from warrener.workflows.imports.verdicts import Answer, Imported, Verdict
+from warrener.workflows.imports.verdicts import Answer, Imported, LineVerdict
 
 if TYPE_CHECKING:
     from warrener.values.json_text import Json
@@ -35,7 +35,7 @@ class Foreign:
     def definition(self) -> dict[str, Json]:
         return self.imported.definition
 
-    def lost(self, *answers: Answer) -> list[Verdict]:
+    def lost(self, *answers: Answer) -> list[LineVerdict]:
         """Return the verdicts of lines that were not carried over whole."""
         return [verdict for verdict in self.imported.verdicts if verdict.answer in (answers or _LOST)]
 

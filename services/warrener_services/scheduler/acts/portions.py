@@ -24,7 +24,7 @@ from warrener.lanes import limits_in
 from warrener.rules.limits import Portion, bound_of, shared, uses_of
 from warrener.store import Transaction
 from warrener.store.limits import Standing, bounds_in
-from warrener_services.scheduler.book.limits import Limits
+from warrener_services.scheduler.book.limits import OwnPortions
 from warrener_services.scheduler.tick.tick import Tick
 
 _LOOK_EVERY = timedelta(seconds=1)
@@ -78,7 +78,7 @@ def inherit(tx: Transaction, scheduler: str, shards: Collection[int]) -> None:
         tx.limits.keep(scheduler, {name: one._replace(size=one.size + used[name]) for name, one in more.items()})
 
 
-def declare(tx: Transaction, scheduler: str, limits: Limits) -> None:
+def declare(tx: Transaction, scheduler: str, limits: OwnPortions) -> None:
     """Make the portions of a scheduler what its attempts use, once its book was read."""
     limits.bounds, had = bounds_in(tx.limits), tx.limits.of(scheduler)
     if not had and not limits.used:

@@ -35,7 +35,7 @@ from .fleet.troubles import Troubles
 from .gone_queues import GoneQueues
 from .growths import Growth
 from .history import History
-from .limits import Limits
+from .limits import OwnPortions
 from .maps import OpenMaps
 from .peers import Peers
 from .window import Window
@@ -134,7 +134,7 @@ class Book:
     early: Early = field(default_factory=Early)
     ignored: Counter[str] = field(default_factory=Counter)  # words without effect, since they were last told
     paused: set[RunId] = field(default_factory=set)
-    limits: Limits = field(default_factory=Limits)
+    limits: OwnPortions = field(default_factory=OwnPortions)
     throttles: dict[RunId, Throttle] = field(default_factory=dict)
     maps: OpenMaps = field(default_factory=OpenMaps)
     growths: dict[RunId, Growth] = field(default_factory=dict)  # accepted runs that are too large for one tick

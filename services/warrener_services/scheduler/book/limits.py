@@ -11,7 +11,7 @@ from warrener.rules.limits import Portion, bound_of, uses_of
 
 
 @dataclass(slots=True)
-class Limits:
+class OwnPortions:
     """What one scheduler may take of each limit, by name."""
 
     bounds: Mapping[str, int] = field(default_factory=dict)

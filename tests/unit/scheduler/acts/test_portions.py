@@ -22,7 +22,7 @@ from warrener.store import Changes, Store, Transaction
 from warrener.store.limits import LimitRow
 from warrener.store.tasks import TaskChange, TaskRow
 from warrener_services.scheduler.acts.portions import declare, inherit, trade
-from warrener_services.scheduler.book.limits import Limits
+from warrener_services.scheduler.book.limits import OwnPortions
 
 MOST = 5
 SHARDS = 4
@@ -33,10 +33,10 @@ class Scheduler:
     """One of several; `asked` is a trade under way, with the limits as they were when it began."""
 
     name: str
-    limits: Limits = field(default_factory=Limits)
+    limits: OwnPortions = field(default_factory=OwnPortions)
     epochs: Mapping[int, int] = field(default_factory=dict)
     rows: list[TaskRow] = field(default_factory=list)
-    asked: tuple[Limits, dict[str, tuple[Portion, int]]] | None = None
+    asked: tuple[OwnPortions, dict[str, tuple[Portion, int]]] | None = None
 
 
 class Deployment:
@@ -91,7 +91,7 @@ class Deployment:
         def load(tx: Transaction) -> None:
             epochs = {row.shard: row.epoch for row in tx.shards.all() if row.owner == one.name}
             tx.shards.fence(epochs)
-            one.limits, one.epochs = Limits(), epochs
+            one.limits, one.epochs = OwnPortions(), epochs
             one.rows = list(tx.tasks.in_flight(epochs)) if epochs else []
             for row in one.rows:
                 one.limits.count(row.limits, 1)

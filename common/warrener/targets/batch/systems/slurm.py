@@ -17,9 +17,9 @@ from warrener.targets.batch.system import (
     NOT_STARTED,
     Answer,
     Batch,
+    BatchMember,
     Doubt,
     EndedBy,
-    Member,
     Never,
     Phase,
     Question,
@@ -178,7 +178,7 @@ def _row(line: str) -> Row | None:
     told = f"by user {by}" if by else ("" if reason == "None" else reason)
     ended_by: EndedBy = "its node" if GIVEN_UP.fullmatch(reason) else ENDED_BY.get(word, "")
     phase = _phase(word, reason)
-    return Row(Member(name, int(place[2])), place[1], fields[0], phase, word, told, node, ended_by)
+    return Row(BatchMember(name, int(place[2])), place[1], fields[0], phase, word, told, node, ended_by)
 
 
 def _phase(word: str, reason: str) -> Phase:

@@ -8,11 +8,11 @@ from collections.abc import Iterator, Sequence
 
 from warrener.rules.limits import uses_of
 from warrener.store.tasks import TaskRow
-from warrener_services.scheduler.book.limits import Limits
+from warrener_services.scheduler.book.limits import OwnPortions
 from warrener_services.scheduler.book.window import Window
 
 
-def in_turn(limits: Limits, lines: Sequence[Window]) -> Iterator[TaskRow]:
+def in_turn(limits: OwnPortions, lines: Sequence[Window]) -> Iterator[TaskRow]:
     """Take out the ready tasks of some lines in their turn. A line stands still once its limits have no more room.
 
     So tasks that wait for a limit never hide others, however many they are.
@@ -37,7 +37,7 @@ def in_turn(limits: Limits, lines: Sequence[Window]) -> Iterator[TaskRow]:
             heapq.heappush(firsts, (turn, n, rows))
 
 
-def _while_there_is_room(limits: Limits, line: Window, asked: Counter[str]) -> Iterator[TaskRow]:
+def _while_there_is_room(limits: OwnPortions, line: Window, asked: Counter[str]) -> Iterator[TaskRow]:
     """Take out the tasks of one line; `asked` is promised to those that were taken out."""
     while (row := line.pop()) is not None:
         if row.limits:
