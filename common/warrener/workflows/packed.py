@@ -74,6 +74,18 @@ def pack(task: Packable, known: Mapping[str, Mapping[str, Json]], **more: Json) 
     }
 
 
+def open_section(packed: Mapping[str, Json], item: Json, *, behind: int | None = None) -> dict[str, Json]:
+    """Return the section of an item with its templates open; `behind`: the number of the item that it follows."""
+    fields = packed["for_each"]
+    section = {name: value for name, value in packed.items() if name not in ("for_each", "when")}
+    section["item"] = {fields["as"]: item}
+    if "when" in fields:
+        section["when"] = fields["when"]
+    if behind is not None:  # they stay open: if the other item runs again, its output may be another one
+        section |= {"ends": {**packed["ends"], fields["task"]: behind}, "attempt": True}
+    return section
+
+
 def asked_of(section: str) -> dict[str, Json]:
     """Return the fields that a task asks a person for; its section may still be packed."""
     written: dict[str, Json] = json.loads(section)

@@ -7,7 +7,7 @@ costs rows in proportion to the items that run and are done.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from datetime import timedelta
 from typing import Any
 
@@ -24,7 +24,7 @@ from warrener.store.tasks import TaskRow
 from warrener.values.json_text import Json, compact
 from warrener.workflows.fields.policy import is_said, policy_of
 from warrener.workflows.items import MAX_ITEMS_CHARACTERS, Part, cut, items_of, key_of, read_part
-from warrener.workflows.packed import Ends, context_of, is_wanted, rendered
+from warrener.workflows.packed import Ends, context_of, is_wanted, open_section, rendered
 from warrener.workflows.templates.filters import Budget, TemplateProblem
 from warrener_services.scheduler.acts.sections import written
 from warrener_services.scheduler.book.maps import OpenMap, Pattern
@@ -38,6 +38,11 @@ from .readers import begin_reader, lines_of
 _GROWS = timedelta(seconds=1)
 """How long a map waits while its run is still being written, or was just revised: until then, the store does not know
 the numbers of its tasks, nor what follows it."""
+UNWRITTEN = "{}"
+"""The section of an item that ended as it began. Its map gives it one if it runs again: a copy of the templates and
+their parameters for each of many skipped items would fill the store."""
+_A_BYTE = 50
+"""The cost of writing a byte of a section, as characters that are looked through in the same time."""
 _CANCELLED_AT_ONCE = 2_000
 _GOING = (RunState.RUNNING, RunState.CANCELLING)
 _WELL = frozenset({State.SUCCEEDED, State.SKIPPED})
@@ -308,7 +313,7 @@ def _follow_items(tick: Tick, one: OpenMap, pattern: Pattern, run: RunRow) -> bo
     stored = tick.tx.tasks.load([ref for ref in refs if tick.recent(ref) is None])
     begun = 0
     for ref in refs:
-        if tick.full or not _has_items(tick, one, fields["first"]):
+        if tick.full or tick.is_long or not _has_items(tick, one, fields["first"]):
             break
         before = tick.recent(ref) or tick.row(stored[ref])
         _begin_behind(tick, one, pattern, one.items[row.made - one.begins], before)
@@ -325,8 +330,8 @@ def _follow_items(tick: Tick, one: OpenMap, pattern: Pattern, run: RunRow) -> bo
 def _begin_behind(tick: Tick, one: OpenMap, pattern: Pattern, item: Json, before: TaskRow) -> None:
     """Make the task of an item that waits for one of another map."""
     row = _item(one, pattern, f"{pattern.task.name}[{before.name.partition('[')[2]}")
-    row.section = compact(open_section(pattern.packed, item, behind=before.n))
-    row.templated, row.unmet = True, 1
+    _leave_open(tick, row, open_section(pattern.packed, item, behind=before.n))
+    row.unmet = 1
     one.row.made += 1
     tick.insert(row)
     tick.changes.needs.append((row.run, before.n, row.n, WELL))
@@ -344,7 +349,7 @@ def _item(one: OpenMap, pattern: Pattern, name: str) -> TaskRow:
     like = pattern.task
     return TaskRow(
         run=like.run, n=one.row.first + one.row.made, shard=like.shard, name=name, kind=like.kind, lane=like.line,
-        workflow=like.workflow, section="{}", templated=False, policy=pattern.policy, priority=like.priority,
+        workflow=like.workflow, section=UNWRITTEN, templated=False, policy=pattern.policy, priority=like.priority,
         weight=like.weight, deadline_at=like.deadline_at, fanout=pattern.followers, state=State.WAITING, unmet=0,
         level=like.level, minus_path_s=like.minus_path_s, project=like.project, parent=like.n,
     )  # fmt: skip
@@ -401,32 +406,25 @@ def _begin(tick: Tick, one: OpenMap, pattern: Pattern, item: Json) -> None:
         context = context_of(packed, pattern.ends)
         row.name = f"{like.name}[{key_of(fields, place, item, context, tick.effort())}]"
         if not is_wanted(packed, pattern.ends, named, work=tick.effort()):
-            row.section, row.templated = compact(open_section(packed, item)), True  # for a rerun
             tick.move(row, Move.SKIP, cause=SkipReason.WHEN, message=f"its condition does not hold: {fields['when']}")
             return
         row.section = written(row, rendered(packed, pattern.ends, named, work=tick.effort()))
         if packed.get("attempt"):  # each attempt is filled in anew
-            row.section, row.templated = compact(open_section(packed, item)), True
+            _leave_open(tick, row, open_section(packed, item))
         if row.kind == Kind.WORKFLOW:
             begin_child(tick, row)
             return
     except (TaskFailed, TemplateProblem) as error:
-        row.section, row.templated = compact(open_section(packed, item)), True  # for a retry
+        row.section, row.templated = UNWRITTEN, False
         tick.move(row, Move.FAIL, cause=Cause.TEMPLATE, message=str(error))
         return
     tick.make_ready(row, Move.NEEDS_MET)
 
 
-def open_section(packed: Mapping[str, Any], item: Json, *, behind: int | None = None) -> dict[str, Json]:
-    """Return the section of an item with its templates open; `behind`: the number of the item that it follows."""
-    fields = packed["for_each"]
-    section = {name: value for name, value in packed.items() if name not in ("for_each", "when")}
-    section["item"] = {fields["as"]: item}
-    if "when" in fields:
-        section["when"] = fields["when"]
-    if behind is not None:  # they stay open: if the other item runs again, its output may be another one
-        section |= {"ends": {**packed["ends"], fields["task"]: behind}, "attempt": True}
-    return section
+def _leave_open(tick: Tick, row: TaskRow, section: dict[str, Json]) -> None:
+    """Give a new item a section with open templates. The parameters in it may be long, so its length counts."""
+    row.section, row.templated = compact(section), True
+    tick.deciding += _A_BYTE * len(row.section)
 
 
 def _end(tick: Tick, one: OpenMap) -> None:

@@ -19,10 +19,11 @@ from warrener.values.json_text import Json, compact
 from warrener.workflows.fields.policy import is_said
 from warrener.workflows.items import Part, read_part
 from warrener.workflows.mending.forms import list_of
+from warrener.workflows.packed import open_section
 from warrener_services.scheduler.tick.tick import Tick
 
 from .children import pass_urgency_down
-from .maps import map_row, open_section, policy_of_items
+from .maps import UNWRITTEN, map_row, policy_of_items
 from .readers import is_reader
 from .successors import stand_in_line
 
@@ -90,8 +91,9 @@ def reform_items(tick: Tick, its_map: TaskRow, items: list[TaskRow]) -> None:
             for name in _TERMS:
                 setattr(row, name, getattr(its_map, name))
             tick.rewrite(row, row.section, templated=row.templated)
-    if is_said(its_map.policy, "outdated"):
-        for row, section in _sections(tick, its_map, json.loads(its_map.section), items):
+    is_outdated = is_said(its_map.policy, "outdated")
+    if formless := [row for row in items if is_outdated or row.section == UNWRITTEN]:
+        for row, section in _sections(tick, its_map, json.loads(its_map.section), formless):
             tick.rewrite(row, compact(section), templated=True)
 
 

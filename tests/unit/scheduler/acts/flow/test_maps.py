@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
 from typing import Any
 
 import pytest
 
 from rig import Hand, Rig, call
+from rig import begin as submit
 from warrener.errors import Cause, InvalidWorkflow
 from warrener.ids import RunId
 from warrener.messages.reports import Outcome
@@ -328,3 +330,36 @@ def test_outputs_that_are_too_long_together_fail_what_wants_them_and_are_not_rea
     end(rig, caller, "each[9]")
     assert rig.states(run)["all"] is State.FAILED
     assert str(rig.task(run, 1).message).startswith("the outputs of the 10 items of 'each' have 540,")
+
+
+LONG = {"long": "x" * 200_000}
+
+
+@pytest.mark.parametrize(
+    "each",
+    [{"when": "item > 9 and params.long != ''"}, {"args": {"x": "{{ (params.long | length) / item }}"}}],
+    ids=["skipped", "failed"],
+)
+def test_items_that_end_as_they_begin_keep_no_copy_of_the_parameters(rig: Rig, each: dict[str, Any]) -> None:
+    over = {"over": "tasks.a.output", "tolerate": "100%"}
+    run = submit(rig, {"a": call(), "each": call(for_each=over, **each)}, params=LONG)
+    rig.hire(caller := Hand("call-a"))
+    rig.wait(seconds=1)
+    end(rig, caller, "a", output=[0] * 20)
+    rig.wait(seconds=1)
+    items = rig.do(lambda tx: tx.tasks.of_run(run))[2:]
+    assert len(items) == 20
+    assert sum(len(item.section) for item in items) < len(LONG["long"])
+
+
+@pytest.mark.parametrize("needs", [{"for_each": [*range(200)]}, {"needs": [{"task": "first", "each": True}]}])
+def test_a_tick_makes_few_items_that_each_keep_a_long_parameter(rig: Rig, needs: dict[str, Any]) -> None:
+    rig.hire(Hand("call-a", slots=1_000))
+    kept = call(args={"x": "{{ params.long | length }}{{ attempt }}"}, **needs)
+    run = submit(rig, {"first": call(for_each=[*range(200)]), "each": kept}, params=LONG)
+    made = [0]
+    for _ in range(8):
+        rig.wait(seconds=1)
+        made.append(sum(name.startswith("each[") for name in rig.states(run)))
+    assert made[-1] == 200
+    assert max(after - before for before, after in pairwise(made)) <= 60
