@@ -204,16 +204,18 @@ class Tasks(Protocol):
         ...
 
     def last_change(self, run: RunId) -> LastChange: ...
-    def open_of_run(self, run: RunId, limit: int) -> Sequence[TaskRow]:
-        """Return tasks of a run that are neither final nor being cancelled."""
+    def open_of_run(self, run: RunId, limit: int, numbers: range | None = None) -> Sequence[TaskRow]:
+        """Return tasks of a run that are neither final nor being cancelled; with `numbers`, only among those."""
         ...
 
     def begun_of_run(self, run: RunId, limit: int) -> Sequence[TaskRow]:
         """Return the first tasks of a run that are neither waiting nor final."""
         ...
 
-    def ready_of_run(self, run: RunId, limit: int) -> Sequence[TaskRow]: ...
-    def held_of_run(self, run: RunId, limit: int, full: Sequence[str] = ()) -> Sequence[TaskRow]:
+    def ready_of_run(self, run: RunId, limit: int, numbers: range | None = None) -> Sequence[TaskRow]: ...
+    def held_of_run(
+        self, run: RunId, limit: int, full: Sequence[str] = (), numbers: range | None = None
+    ) -> Sequence[TaskRow]:
         """Return tasks of a run that wait for nothing but the end of a pause, or for room in their groups.
 
         Those that name a full group may be left out.

@@ -198,6 +198,10 @@ async def test_what_a_cancel_has_to_end_is_open(store: Store) -> None:
     begun = await store.read(lambda tx: tx.tasks.begun_of_run(RUN, 99))
     assert {row.state for row in begun} == {row.state for row in of_run} - {State.WAITING} | {State.CANCELLING}
     ready = await store.read(lambda tx: tx.tasks.ready_of_run(RUN, 99))
+    for read, whole in (("open_of_run", of_run), ("ready_of_run", ready)):
+        numbers = range(last := max(row.n for row in whole), last + 1)
+        among = await store.read(lambda tx, read=read, numbers=numbers: getattr(tx.tasks, read)(RUN, 99, numbers))
+        assert [row.n for row in among] == [last]
     assert {row.n for row in ready} == {99, *(row.n for row in rows if row.state == State.READY)}
 
 

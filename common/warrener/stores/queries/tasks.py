@@ -95,11 +95,9 @@ class SqlTasks:
         return self._read(self._connection.execute(_OF_RUN.where(_FOLDED) if folded else _OF_RUN, {"run": run}))
 
     def output_length(self, run: RunId, numbers: range | None = None) -> int:
-        query = select(func.sum(func.length(tasks.c.output))).where(tasks.c.run == run)
+        query = select(func.sum(func.length(tasks.c.output))).where(_of_run(run, numbers))
         if numbers is None:
             query = query.where(~IS_REPLACED)
-        else:
-            query = query.where(tasks.c.n >= numbers.start, tasks.c.n < numbers.stop)
         return int(self._connection.scalar(query) or 0)
 
     def first_of_run(self, run: RunId, limit: int) -> Sequence[TaskRow]:
@@ -154,21 +152,23 @@ class SqlTasks:
         number, *era = self._connection.execute(select(*(one.scalar_subquery() for one in questions))).one()
         return LastChange(number or 0, " ".join(map(str, (run, *era))))
 
-    def open_of_run(self, run: RunId, limit: int) -> Sequence[TaskRow]:
-        return self._select(_light().where(tasks.c.run == run, tasks.c.state.in_(_OPEN)).limit(limit))
+    def open_of_run(self, run: RunId, limit: int, numbers: range | None = None) -> Sequence[TaskRow]:
+        return self._select(_light().where(_of_run(run, numbers), tasks.c.state.in_(_OPEN)).limit(limit))
 
     def begun_of_run(self, run: RunId, limit: int) -> Sequence[TaskRow]:
         query = _light().where(tasks.c.run == run, tasks.c.state.in_(_BEGUN))
         return self._select(query.order_by(tasks.c.n).limit(limit))
 
-    def ready_of_run(self, run: RunId, limit: int) -> Sequence[TaskRow]:
-        return self._select(_light().where(tasks.c.run == run, IS_READY).limit(limit))
+    def ready_of_run(self, run: RunId, limit: int, numbers: range | None = None) -> Sequence[TaskRow]:
+        return self._select(_light().where(_of_run(run, numbers), IS_READY).limit(limit))
 
-    def held_of_run(self, run: RunId, limit: int, full: Sequence[str] = ()) -> Sequence[TaskRow]:
+    def held_of_run(
+        self, run: RunId, limit: int, full: Sequence[str] = (), numbers: range | None = None
+    ) -> Sequence[TaskRow]:
         is_held = (tasks.c.state == State.WAITING, tasks.c.unmet == 0, tasks.c.due_at.is_(None))
         names = [json.dumps(group, ensure_ascii=False) for group in full[:_MOST_GROUPS]]
         has_room = [~tasks.c.policy.contains(name, autoescape=True) for name in names]
-        return self._select(_light().where(tasks.c.run == run, *is_held, *has_room).limit(limit))
+        return self._select(_light().where(_of_run(run, numbers), *is_held, *has_room).limit(limit))
 
     def open_of_map(self, ref: TaskRef, limit: int) -> Sequence[TaskRow]:
         ours = (tasks.c.run == ref.run, tasks.c.parent == ref.n)
@@ -273,6 +273,13 @@ class SqlTasks:
             except ValueError as error:
                 self.unreadable[TaskRef(row[0], row[1])] = str(error)
         return found
+
+
+def _of_run(run: RunId, numbers: range | None) -> ColumnElement[bool]:
+    """Return the condition that a task belongs to a run, and has one of these numbers if any are given."""
+    if numbers is None:
+        return tasks.c.run == run
+    return and_(tasks.c.run == run, tasks.c.n >= numbers.start, tasks.c.n < numbers.stop)
 
 
 def _maps(run: RunId) -> Select[Any]:

@@ -28,6 +28,7 @@ from warrener.store.tasks import TaskRow
 from warrener.workflows.targets_file.described import NO_FILE, Holding
 from warrener.workflows.throttles import Throttle
 
+from .bookmarks import Bookmarks
 from .expected_ends import ExpectedEnds
 from .fleet.early import Early
 from .fleet.fleet import Fleet
@@ -107,6 +108,7 @@ class Book:
     epochs: Mapping[int, int] = field(default_factory=dict)
     fleet: Fleet = field(default_factory=Fleet)
     history: History = field(default_factory=History)
+    bookmarks: Bookmarks = field(default_factory=Bookmarks)
     paths: dict[str, Paths] = field(default_factory=dict)  # by the digests of definitions
     peers: Peers = field(default_factory=Peers)
     in_flight: dict[TaskRef, TaskRow] = field(default_factory=dict)

@@ -133,6 +133,7 @@ class TickRuns:
             self._book.paused.discard(run.id)
             self._book.sites.pop(run.id, None)
             self._book.throttles.pop(run.id, None)
+            self._book.bookmarks.forget(run.id)
             if run.parent is not None:
                 self.ended_children.append(run)
         if run.state in _TOLD:

@@ -270,16 +270,15 @@ class Tick:
         for name in ("new_items", "old_items", "attempts", "alerts", "wanted", "interventions", "pardoned"):
             getattr(self.changes, name).extend(getattr(changes, name))
 
-    def open_tasks(self, run: RunRow, limit: int) -> tuple[list[TaskRow], bool]:
-        """Return some tasks of a run that can be cancelled, those about to start first; and whether these are all."""
-        stored = self.tx.tasks.open_of_run(run.id, limit)
+    def open_tasks(self, run: RunRow, stored: Sequence[TaskRow], limit: int) -> list[TaskRow]:
+        """Return tasks of a run that can be cancelled: up to `limit` of the store, and those about to start."""
         rows = {row.ref: row for row in map(self.row, stored)}
         if run.tasks > limit:
             known = (*self.book.in_flight.values(), *self.book.ready.values())
             rows |= {row.ref: row for row in known if row.run == run.id}
         if not stored or run.id in self._grown:
             rows |= {row.ref: row for row in self._new_tasks.values() if row.run == run.id}
-        return [row for row in rows.values() if may(row.state, Move.CANCEL)], len(stored) < limit
+        return [row for row in rows.values() if may(row.state, Move.CANCEL)]
 
     def tasks_of(self, run: RunId) -> list[TaskRow]:
         """Return every task of a run, those of this tick included."""
@@ -325,11 +324,7 @@ class Tick:
 
     def ends_of(self, run: RunId, packed: Mapping[str, Any]) -> Ends:
         """Return the ends that a packed section asks for, as this tick left them. Raises TaskFailed(TEMPLATE)."""
-        work = Effort()
-        try:
-            return ends_of(self.tx, run, packed, self.ended, self._maps | self._new_maps, work=work)
-        finally:
-            self.deciding += work.done
+        return ends_of(self.tx, run, packed, self.ended, self._maps | self._new_maps, work=self.effort())
 
     def reserved(self, run: RunId) -> Iterator[int]:
         """Yield numbers that this tick has given to tasks of a run, and the last ones that its maps have reserved."""

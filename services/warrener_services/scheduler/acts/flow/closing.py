@@ -64,7 +64,7 @@ def _begin_closing(tick: Tick, run: RunRow) -> None:
     """Let the closing tasks of a run begin, as far as they need no other one."""
     assert run.closing is not None
     most = run.closing + len(tick.finished)  # the store does not know the ends of this tick yet
-    rows = [row for row in tick.open_tasks(run, most)[0] if _waits(row)]
+    rows = [row for row in tick.open_tasks(run, tick.tx.tasks.open_of_run(run.id, most), most) if _waits(row)]
     if len(rows) < run.closing:  # in this tick, a person has opened them again
         rows = [row for row in tick.tasks_of(run.id) if _waits(row)]
     has_failed = run.failed > 0 or run.outcome == RunState.FAILED

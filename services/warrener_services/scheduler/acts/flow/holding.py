@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 
 from warrener.kinds import Kind
 from warrener.runs import FINAL, RunState
@@ -60,12 +61,13 @@ def pause(tick: Tick, run: RunRow) -> bool:
         begin_pause(tick, run)
         _tell(tick, run)
         _pass_down(tick, run, "pause")
-    stored = tick.tx.tasks.ready_of_run(run.id, _AT_ONCE)
+    read = partial(tick.tx.tasks.ready_of_run, run.id, _AT_ONCE)
+    stored, are_all = tick.book.bookmarks.next_of(run.id, _AT_ONCE, read)
     known = [row for row in tick.book.ready.values() if row.run == run.id]
     for row in {row.ref: row for row in (*known, *map(tick.row, stored))}.values():
         if row.state is State.READY:
             tick.move(row, Move.HOLD, due_at=None)
-    return _or_next_tick(tick, is_done=len(stored) < _AT_ONCE)
+    return _or_next_tick(tick, is_done=are_all)
 
 
 def resume(tick: Tick, run: RunRow) -> bool:
@@ -84,13 +86,15 @@ def let_go(tick: Tick, run: RunRow) -> bool:
     if run.paused_at is not None:
         return True
     throttle = tick.book.throttles.get(run.id)
-    stored = [*map(tick.row, tick.tx.tasks.held_of_run(run.id, _AT_ONCE, [] if throttle is None else throttle.full))]
+    read = partial(tick.tx.tasks.held_of_run, run.id, _AT_ONCE, [] if throttle is None else throttle.full)
+    found, are_all = tick.book.bookmarks.next_of(run.id, _AT_ONCE, read)
+    stored = [*map(tick.row, found)]
     rows = {row.ref: row for row in (*stored, *tick.touched(run.id))}  # a pause of this very tick, too
     held = [row for row in rows.values() if _is_held(row)]
     for row in held:
         go_on(tick, row)
     # Also rows that this tick had moved before hide others behind them, until the store knows.
-    return _or_next_tick(tick, is_done=len(stored) < _AT_ONCE or all(map(_is_held, (*stored, *held))))
+    return _or_next_tick(tick, is_done=are_all or all(map(_is_held, (*stored, *held))))
 
 
 def _or_next_tick(tick: Tick, *, is_done: bool) -> bool:

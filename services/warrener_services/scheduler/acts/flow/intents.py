@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 from warrener.errors import Cause
@@ -133,10 +134,10 @@ def cancel_run(tick: Tick, run_id: RunId, reason: str | None = None, *, everythi
 
 def _some_open(tick: Tick, run: RunRow, limit: int) -> tuple[list[TaskRow], bool]:
     """Return some tasks that can be cancelled, and whether these are all; if not, the next tick follows at once."""
-    rows, are_all = tick.open_tasks(run, limit)
+    stored, are_all = tick.book.bookmarks.next_of(run.id, limit, partial(tick.tx.tasks.open_of_run, run.id, limit))
     if not are_all:
         tick.book.look_by(tick.now)
-    return rows, are_all
+    return tick.open_tasks(run, stored, limit), are_all
 
 
 def _halt(tick: Tick, run: RunRow, intent: Intent) -> bool:

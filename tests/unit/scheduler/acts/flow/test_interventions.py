@@ -28,8 +28,8 @@ def ask(rig: Rig, run: RunId, what: What, **detail: Any) -> str | None:
     """Ask, and return the problem that the owner of the run found."""
     wish = Wish(run, what, rig.now, "because", json.dumps(detail), "token (ana)")
     rig.do(lambda tx: tx.write(Changes(wanted=[wish])))
-    rig.wait(seconds=2)
-    rig.wait(seconds=2)
+    for _ in range(3):  # a tick for each part of a long run, and one that finds nothing left
+        rig.wait(seconds=2)
     found = rig.do(lambda tx: tx.intents.interventions(run))
     assert (found[-1].what, found[-1].who, found[-1].reason) == (what, "token (ana)", "because")
     return found[-1].problem
