@@ -6,11 +6,12 @@ from contextlib import suppress
 
 import pytest
 
-from rig import Hand, Rig, begin, job
+from rig import Hand, Rig, begin, call, finish, job
 from warrener.errors import StoreUnavailable
 from warrener.kinds import Kind
 from warrener.messages.submissions import CancelRuns
-from warrener.runs import RunState
+from warrener.runs import FINAL, RunState
+from warrener.states import State
 from warrener.store.runs import RunFilter
 from warrener.stores.queries.mail import read_headers
 from warrener_services.gateway.shown.found import find_run, run_detail
@@ -50,6 +51,22 @@ def test_a_damaged_task_keeps_no_other_from_its_end(damage: str, state: str) -> 
             rig.deliver(worker.report(rig.grant(worker, order)))
         rig.wait(seconds=40)
         assert rig.run(good).state == RunState.SUCCEEDED
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_closing_tasks_begin_in_their_time_though_one_of_them_was_damaged(
+    rig: Rig, caller: Hand, is_cancelled: bool
+) -> None:
+    tasks = {"a": call(), "b": call(), "undo": call(undo={"of": "a"}), "last": call()}
+    run = begin(rig, tasks, **{"finally": ["last"]})
+    rig.do(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET policy = 'broken' WHERE name = 'undo'"))
+    finish(rig, caller, "a")
+    assert (rig.states(run)["undo"], rig.states(run)["last"]) == (State.FAILED, State.WAITING)
+    if is_cancelled:
+        rig.deliver(CancelRuns(owner="me", runs=[run]))
+    finish(rig, caller, "b")
+    finish(rig, caller, "last")
+    assert rig.run(run).state in FINAL
 
 
 EDGES = (2**63 - 1, -(2**63), 253_402_300_800_000_000, "'yesterday'")

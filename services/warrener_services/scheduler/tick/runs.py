@@ -142,7 +142,7 @@ class TickRuns:
     def count(self, finished: Iterable[TaskRow]) -> tuple[list[RunRow], list[RunRow]]:
         """Count ended tasks into their runs, and end the runs that are complete.
 
-        Return those that have only their closing tasks left, and those that a failure should halt.
+        Return those that seem to have only their closing tasks left, and those that a failure should halt.
         """
         counted: dict[RunId, RunRow] = {}
         for row in finished:
@@ -157,7 +157,7 @@ class TickRuns:
                 self.move(run, ending(failed=run.failed, cancelled=run.cancelled, outcome=run.outcome))
         going = [run for run in counted.values() if run.unfinished]
         return (
-            [run for run in going if run.unfinished == run.closing],
+            [run for run in going if run.unfinished <= (run.closing or 0)],
             [
                 run
                 for run in going

@@ -67,6 +67,10 @@ def _begin_closing(tick: Tick, run: RunRow) -> None:
     rows = [row for row in tick.open_tasks(run, tick.tx.tasks.open_of_run(run.id, most), most) if _waits(row)]
     if len(rows) < run.closing:  # in this tick, a person has opened them again
         rows = [row for row in tick.tasks_of(run.id) if _waits(row)]
+    if len(rows) < run.unfinished:  # a damaged one has ended early, and nobody could tell that it closes
+        run.closing = len(rows) or None
+        tick.runs.touch(run)
+        return
     has_failed = run.failed > 0 or run.outcome == RunState.FAILED
     outcome = so_far(failed=run.failed, cancelled=run.cancelled, outcome=run.outcome)
     for row in rows:
