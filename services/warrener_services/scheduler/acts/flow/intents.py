@@ -29,7 +29,17 @@ from .adding import grown_by
 from .cancelling import cancel_task
 from .closing import close
 from .holding import begin_pause, end_pause, go_on, let_go, pause, resume
-from .reopening import Course, Unfit, course_of, fresh_maps, refuse_busy, refuse_gone, reopen, with_maps
+from .reopening import (
+    Course,
+    Unfit,
+    course_of,
+    fresh_maps,
+    refuse_busy,
+    refuse_gone,
+    refuse_replaced,
+    reopen,
+    with_maps,
+)
 from .repeating import APPROVED
 from .revising import refuse_large, revise, take_new_form
 from .successors import is_asking, stand_in_line
@@ -190,7 +200,7 @@ def retry_run(tick: Tick, run_id: RunId) -> None:
         tick.runs.move(run, RunMove.REPLAN)
         return
     course = _whole(tick, run)
-    again = set() if course is None else course.from_there(course.ended_badly or course.deciding)
+    again = set() if course is None else course.from_there(course.to_mend or course.deciding)
     if course is not None and again:
         reopen(tick, run, course, again, reshaped=take_new_form(tick, run, course, again))
 
@@ -214,15 +224,16 @@ def _rerun(tick: Tick, run: RunRow, intent: Intent) -> bool:
         raise Unfit("the run is leaving the store")
     named = _numbers(course, detail.get("tasks", []))
     if "digest" in detail:
-        revise(tick, run, course, detail, again=named or course.ended_badly)
+        revise(tick, run, course, detail, again=named or course.to_mend)
         return True
     refuse_gone(tick, course, named)
     alone = bool(detail.get("alone"))
-    again = named if alone else course.from_there(named or course.ended_badly)
+    again = named if alone else course.from_there(named or course.to_mend)
     again, counted = with_maps(course, again, alone=alone) if named else (again, set[int]())
     if not again:
         raise Unfit("no task of it failed; name the tasks to run again, as with `--from TASK`")
-    again = course.with_aftermath(again) if alone else again
+    if alone:
+        again = _alone(course, again, named)
     fresh = fresh_maps(course, again, named) if detail.get("fresh_items") else ()
     busy = course.at_work(again)
     if not detail.get("cancel"):
@@ -234,6 +245,15 @@ def _rerun(tick: Tick, run: RunRow, intent: Intent) -> bool:
         return False  # once they have stopped
     reopen(tick, run, course, again, reshaped=take_new_form(tick, run, course, again, fresh), counted=counted)
     return True
+
+
+def _alone(course: Course, again: set[int], named: set[int]) -> set[int]:
+    """Return tasks that run again alone, with their aftermath; raises Unfit while a task behind them is at work."""
+    again = course.with_aftermath(again)
+    if using := course.at_work(course.from_there(named) - again):
+        advice = "wait for its end, or run both again with `--from` and `--cancel`"
+        raise Unfit(f"{using[0].name} is {using[0].state}, and comes after what would run again; {advice}")
+    return again
 
 
 def _change(tick: Tick, run: RunRow, intent: Intent) -> bool:
@@ -284,6 +304,7 @@ def _skip(tick: Tick, run: RunRow, intent: Intent) -> bool:
             raise Unfit("the run is leaving the store")
         refuse_gone(tick, course, [row.n])
         ended, (again, counted) = course.rows[row.n], with_maps(course, course.from_there({row.n}))
+        refuse_replaced(course, ended, again)
         refuse_busy(course.at_work(again))
         if course.waits_for_a_cancel(again):
             return False

@@ -12,7 +12,7 @@ from operator import itemgetter
 from warrener.errors import Cause
 from warrener.ids import TaskRef
 from warrener.rules.behind import all_behind
-from warrener.rules.joins import BEGAN, EACH, WELL
+from warrener.rules.joins import BEGAN, EACH, WELL, Join, Verdict, verdict_on
 from warrener.runs import COUNTS_AS_CANCELLED, COUNTS_AS_FAILED, HALTED, RunMove
 from warrener.runs import FINAL as FINAL_RUNS
 from warrener.states import FINAL, IN_FLIGHT, Move, SkipReason, State
@@ -32,7 +32,7 @@ from .outcomes import recall_outcome
 from .readers import is_reader
 from .reforming import reform_items
 from .repeating import begin_anew
-from .successors import is_asking, is_joining, stand_in_line, take_in
+from .successors import case_of, is_asking, is_joining, stand_in_line, take_in
 
 _ENDS_ASKED = re.compile(r"\btasks\s*[.\[]")
 _NOTHING: Mapping[int, Callable[[], None]] = {}
@@ -54,6 +54,19 @@ class Course:
     def ended_badly(self) -> set[int]:
         """The tasks that failed without an excuse, or were not reached."""
         return {n for n, row in self.rows.items() if row.state in _ENDED_BADLY and not row.excused}
+
+    @property
+    def to_mend(self) -> set[int]:
+        """The tasks with which a retry begins: those that ended badly, unless their needs would fail them again.
+
+        Such a task follows its need if that runs again. Behind an excused failure it stays, as does a join after it.
+        """
+        seen: dict[int, Verdict] = defaultdict(lambda: Verdict.NEUTRAL)
+        for need, n, condition in self.needs:
+            if self.rows[n].state is State.UPSTREAM_FAILED and (before := self.rows[need]).state in FINAL:
+                seen[n] |= verdict_on(condition, before.state, case_of(before))
+        takes_any = {n for n in seen if Verdict.KEPT in seen[n] and policy_of(self.rows[n].policy).join is Join.ANY}
+        return self.ended_badly - ({n for n in seen if Verdict.BROKEN in seen[n]} - takes_any)
 
     @property
     def deciding(self) -> set[int]:
@@ -143,6 +156,14 @@ def refuse_gone(tick: Tick, course: Course, named: Iterable[int]) -> None:
             raise Unfit(f"{its_map.name} does not have {row.name} any more; run {its_map.name} again")
 
 
+def refuse_replaced(course: Course, item: TaskRow, again: set[int]) -> None:
+    """Raise Unfit if an item is to be skipped whose map would find its items anew: the skip would be lost."""
+    if item.parent is not None and item.parent in again & with_another_list(course, again, ()):
+        name = course.rows[item.parent].name
+        says = f"a task before {name} was cleaned up or undone, and would run again with all items of {name}"
+        raise Unfit(f"{item.name} cannot be skipped alone: {says}; skip {name} as a whole, or rerun")
+
+
 def course_of(tick: Tick, run: RunRow) -> Course:
     """Read the course of a run.
 
@@ -218,7 +239,8 @@ def reopen(
     anew = with_another_list(course, again, {*reshaped, *behind_those})
     again = again | _items_again(tick, course, again, anew, passed_over=instead.keys(), counted=counted)
     left_out = {n for n in course.ended_badly if rows[n].parent in anew & again}
-    again |= left_out
+    # An item of an old list stays as it is: the new list has one in its place.
+    again = {n for n in again if rows[n].parent not in anew or rows[n].parent not in again} | left_out
     # What still waits for one of them counts its needs anew.
     again |= {n for need, n, _ in needs if need in again and rows[n].state is State.WAITING}
     numbers = {row.name: row.n for row in rows.values() if row.parent is None}

@@ -140,7 +140,7 @@ def take_in(tick: Tick, need: TaskRow, condition: str | None, row: TaskRow) -> N
         verdict = Verdict.KEPT
     else:
         has_begun = condition != BEGAN or need.attempt > 0 or is_followed(tick, need)
-        verdict = verdict_on(condition, need.state, _case_of(need), has_begun=has_begun)
+        verdict = verdict_on(condition, need.state, case_of(need), has_begun=has_begun)
     tick.note(row)
     row.unmet -= 1
     fate, seen = join(policy_of(row.policy).join, Verdict(row.joined or 0), verdict, row.unmet)
@@ -159,7 +159,8 @@ def is_followed(tick: Tick, row: TaskRow) -> bool:
     return map_row(tick, row.ref) is not None
 
 
-def _case_of(need: TaskRow) -> str | None:
+def case_of(need: TaskRow) -> str | None:
+    """Return the case that a switch has chosen; None for any other task."""
     return json.loads(need.output) if need.kind == Kind.SWITCH and need.output else None
 
 
@@ -174,7 +175,7 @@ def _remember(row: TaskRow, need: TaskRow, condition: str | None, verdict: Verdi
         by_case = need.state is State.SUCCEEDED and (condition or "").startswith(CASE)
         row.cause = SkipReason.CASE if by_case else SkipReason.NEED
         became = "has not begun" if condition == BEGAN else _became(need.state)
-        row.message = f"{need.name} has chosen {_case_of(need)}" if by_case else f"{need.name} {became}"
+        row.message = f"{need.name} has chosen {case_of(need)}" if by_case else f"{need.name} {became}"
 
 
 def _became(state: State) -> str:

@@ -165,3 +165,38 @@ def test_what_was_undone_is_done_again_by_a_retry(rig: Rig, caller: Hand) -> Non
         finish(rig, caller, name)
     assert rig.run(run).state == RunState.SUCCEEDED
     rig.check()
+
+
+# ── one item behind a task that was cleaned up ──────────────────────────────────────────────────────────────────
+
+LOADING = {"db": call(), "drop": call(cleanup={"of": "db"}), "load": call(needs=["db"], for_each=[1, 2])}
+
+
+def loaded(rig: Rig, caller: Hand, code: int) -> RunId:
+    run = begin(rig, LOADING)
+    for name in ("db", "load[0]", "load[1]", "drop"):
+        finish(rig, caller, name, code=code if name == "load[1]" else 0)
+        rig.wait(seconds=1)
+    return run
+
+
+@pytest.mark.parametrize("code", [0, 1])
+def test_an_item_runs_again_once_and_only_after_what_was_cleaned_up_is_back(rig: Rig, caller: Hand, code: int) -> None:
+    run = loaded(rig, caller, code)
+    before = len(rig.orders)
+    wish(rig, run, "rerun", '{"tasks": ["load[1]"]}')
+    for name in ("db", "load[0]", "load[1]", "drop"):
+        finish(rig, caller, name)
+        rig.wait(seconds=1)
+    assert [order.task_name for order in rig.orders[before:]] == ["db", "load[0]", "load[1]", "drop"]
+    assert rig.run(run).state == RunState.SUCCEEDED
+    rig.check()
+
+
+def test_the_skip_of_an_item_is_refused_if_its_map_would_begin_anew(rig: Rig, caller: Hand) -> None:
+    run = loaded(rig, caller, 1)
+    before = len(rig.orders)
+    wish(rig, run, "skip", '{"tasks": ["load[1]"], "succeeded": true}')
+    (told,) = rig.do(lambda tx: tx.intents.interventions(run))
+    assert "load[1] cannot be skipped alone" in (told.problem or "")
+    assert (rig.run(run).state, len(rig.orders)) == (RunState.FAILED, before)

@@ -441,3 +441,44 @@ def test_a_cancel_reaches_what_runs_again_since_this_moment(rig: Rig, caller: Ha
         rig.wait(seconds=6)
     assert rig.run(run).state == RunState.CANCELLED
     rig.check()
+
+
+def recovered(rig: Rig, caller: Hand, join: str) -> RunId:
+    """Play a run in which a failure is made up for, and a join runs behind it; an unrelated task fails."""
+    tasks = {
+        "a": call(), "handler": call(needs=[{"task": "a", "on": "failed"}], recovers=True), "next": call(needs=["a"]),
+        "publish": call(needs=["next", "handler"], join=join), "other": call(),
+    }  # fmt: skip
+    run = rig.submit(tasks)
+    fail(rig, caller, "a")
+    end(rig, caller, "handler", "publish")
+    fail(rig, caller, "other")
+    return run
+
+
+@pytest.mark.parametrize("what", ["retry", "rerun"])
+@pytest.mark.parametrize("join", ["any", "all_done"])
+def test_a_join_behind_a_recovered_failure_does_not_run_again(rig: Rig, caller: Hand, join: str, what: What) -> None:
+    run = recovered(rig, caller, join)
+    before = len(rig.orders)
+    assert ask(rig, run, what) is None
+    end(rig, caller, "other")
+    assert [order.task_name for order in rig.orders[before:]] == ["other"]
+    assert rig.run(run).state == RunState.SUCCEEDED
+    assert "no task of it failed" in (ask(rig, run, "rerun") or "")
+
+
+def test_a_task_that_was_not_reached_runs_once_its_need_was_mended_alone(rig: Rig, caller: Hand) -> None:
+    run = recovered(rig, caller, "any")
+    assert ask(rig, run, "rerun", tasks=["a"], alone=True) is None
+    end(rig, caller, "a")
+    assert ask(rig, run, "rerun") is None
+    assert rig.states(run)["next"] is State.ORDERED
+
+
+@pytest.mark.parametrize("cancel", [False, True])
+def test_a_task_does_not_run_again_alone_while_one_behind_it_is_at_work(rig: Rig, caller: Hand, cancel: bool) -> None:
+    run = rig.submit(CHAIN)
+    end(rig, caller, "a")
+    assert (ask(rig, run, "rerun", tasks=["a"], alone=True, cancel=cancel) or "").startswith("b is ordered, and comes")
+    assert rig.states(run)["a"] is State.SUCCEEDED
