@@ -23,6 +23,9 @@ ProjectName = NewType("ProjectName", str)
 """A project's name, as `is_project_name` has it."""
 DEFAULT_PROJECT = ProjectName("default")
 
+ITEM_NAME = r"[^/\[]+\[[^\]]*\]"
+"""The pattern of an item's name, `map[key]`. Its key may have any letter but the closing bracket."""
+
 MAX_SHARDS = 1024
 _ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"
 _VALUES = {letter: value for value, letter in enumerate(_ALPHABET)}

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+import re
 import secrets
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Protocol
 from urllib.parse import quote
@@ -19,6 +21,7 @@ from warrener.errors import (
     InvalidWorkflow,
     NotFound,
 )
+from warrener.ids import ITEM_NAME
 from warrener.values.json_text import Json, compact, in_letters
 from warrener.values.problems import in_words, not_json, sentences
 
@@ -209,9 +212,12 @@ def checked(run: RunAsked | Mapping[str, Any]) -> RunAsked:
 
 
 def path_of(*steps: object) -> str:
-    """Build a path from names that cannot lead elsewhere. Raises NotFound for an impossible name."""
-    for step in map(str, steps):
-        if step in ("", ".", "..") or "/" in step:
+    """Build a path from names that cannot lead elsewhere. Raises NotFound for an impossible name.
+
+    Only the name of an item may have a slash, in its key: `convert[data/a.csv]`.
+    """
+    for before, step in pairwise(("", *map(str, steps))):
+        if step in ("", ".", "..") or ("/" in step and not (before == "tasks" and re.fullmatch(ITEM_NAME, step))):
             hint = "; name a run alone, without a task" if "/" in step else ""
             raise NotFound(f"there is nothing with the name {step[:40]!r}{hint}")
     return "/" + "/".join(quote(str(step), safe="") for step in steps)

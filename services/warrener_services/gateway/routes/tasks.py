@@ -6,11 +6,12 @@ from collections.abc import Iterator, Sequence
 from typing import Annotated, Literal
 
 from fastapi import APIRouter, Query
+from starlette.convertors import PathConvertor, register_url_convertor
 
 from warrener.client.views import LIMIT
 from warrener.client.views.tasks import LogPage, LogPieceView, TaskDetail, Waiting, WholeLogPage
 from warrener.errors import NotFound
-from warrener.ids import TaskRef
+from warrener.ids import ITEM_NAME, TaskRef
 from warrener.states import FINAL, State
 from warrener.store import Transaction
 from warrener.store.evidence import LogPiece
@@ -25,7 +26,15 @@ from warrener_services.gateway.whole_logs import whole_log
 
 from .given import TheGateway, TheRun, TheTask
 
-router = APIRouter(prefix="/runs/{run}/tasks/{name}", tags=["tasks"])
+
+class _TaskName(PathConvertor):
+    """A step of a path; the key of an item may have slashes, as it ends with a bracket."""
+
+    regex = f"{ITEM_NAME}|[^/]+"
+
+
+register_url_convertor("task", _TaskName())
+router = APIRouter(prefix="/runs/{run}/tasks/{name:task}", tags=["tasks"])
 
 _PIECES = 200
 
