@@ -11,7 +11,7 @@ from typer.testing import CliRunner
 
 from databases import run_row, task_row
 from warrener.client.on_asyncio import AsyncClient
-from warrener.errors import Conflict, Refused
+from warrener.errors import Conflict, InvalidWorkflow, Refused
 from warrener.ids import RunId
 from warrener.settings import Settings
 from warrener.states import State
@@ -78,3 +78,23 @@ async def test_commands_page_through_tasks_and_count_groups(settings: Settings, 
     assert "There are no such tasks" in await typed("tasks", run, "--group", "other")
     assert "m 3 ready" in await typed("groups", run)
     assert f"`warrener tasks {run} --group m`" in await typed("logs", run, "m")
+
+
+@pytest.mark.parametrize("key", ["data/a.csv", "../why", "a/logs", "[/ ?#%"])
+async def test_an_item_is_found_whatever_its_key(client: AsyncClient, store: Store, run: RunId, key: str) -> None:
+    name = f"m[{key}]"
+    await store.transact(lambda tx: tx.write(Changes(new_tasks=[task_row(run, 5, name=name, parent=0)])))
+    assert (await client.task(run, name)).name == name
+    assert (await client.why_task(run, name)).task == name
+    assert await client.logs(run, name) == ""
+
+
+@pytest.mark.parametrize("output", [{"n": -1}, {"m": 1}, None, 7])
+async def test_the_skip_of_a_question_keeps_the_rules_of_its_fields(
+    client: AsyncClient, store: Store, run: RunId, output: Any
+) -> None:
+    section = '{"fields": {"n": {"type": "integer", "min": 1}}}'
+    question = task_row(run, 5, name="ask", kind="approve", section=section, state=State.DEFERRED)
+    await store.transact(lambda tx: tx.write(Changes(new_tasks=[question])))
+    with pytest.raises(InvalidWorkflow, match="output"):
+        await client.skip(run, "ask", succeeded=True, output=output)

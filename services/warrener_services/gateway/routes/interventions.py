@@ -13,6 +13,7 @@ from warrener.runs import FINAL, RunState
 from warrener.store import Transaction
 from warrener.store.intents import What
 from warrener.store.runs import RunRow
+from warrener.store.tasks import TaskRow
 from warrener.values.json_text import Json
 from warrener.values.problems import meant
 from warrener.workflows.fields.params import fill_params, read_params
@@ -52,7 +53,8 @@ async def skip(run: TheRun, asked: SkipAsked, gateway: TheGateway) -> Intervened
     if asked.output is not None and not asked.succeeded:
         raise Conflict("output: only a task that counts as succeeded has one; add succeeded: true")
     _check_length(asked.output, "output")
-    detail: dict[str, Json] = {"tasks": [asked.task], "succeeded": asked.succeeded, "output": asked.output}
+    output = await gateway.read(lambda tx: _output(tx, find_run(tx, run), asked)) if asked.succeeded else None
+    detail: dict[str, Json] = {"tasks": [asked.task], "succeeded": asked.succeeded, "output": output}
     return await _intend(gateway, run, "skip", asked, detail, [asked.task])
 
 
@@ -84,15 +86,30 @@ async def approve(run: TheRun, asked: AnswerAsked, gateway: TheGateway) -> Inter
 
 def _filled(tx: Transaction, run: RunRow, asked: AnswerAsked) -> dict[str, Json] | None:
     """Return the answer with its defaults; None if the task only wants to be approved. Raises InvalidWorkflow."""
-    _check_names(tx, run, [asked.task])
-    ref = TaskRef(run.id, tx.tasks.numbers_by_name(run.id, [asked.task])[asked.task])
-    row = tx.tasks.load([ref])[ref]
+    row = _task(tx, run, asked.task)
     if row.kind != Kind.APPROVE:
         if asked.answer:
             raise Conflict(f"answer: {asked.task} asks for nothing but to be approved")
         return None
-    specs = read_params(asked_of(row.section), [])
-    return fill_params(specs, asked.answer, ("answer",), "field")
+    return fill_params(read_params(asked_of(row.section), []), asked.answer, ("answer",), "field")
+
+
+def _output(tx: Transaction, run: RunRow, asked: SkipAsked) -> Json:
+    """Return the output of a skipped task; that of a question keeps the rules of its fields. Raises InvalidWorkflow."""
+    if problem := _problem(run, "skip"):
+        raise Conflict(problem)
+    row = _task(tx, run, asked.task)
+    if row.kind != Kind.APPROVE:
+        return asked.output
+    if not isinstance(asked.output, dict | None):
+        raise InvalidWorkflow([f"output: {asked.task} asks for fields; give a mapping of their names to values"])
+    return fill_params(read_params(asked_of(row.section), []), asked.output or {}, ("output",), "field")
+
+
+def _task(tx: Transaction, run: RunRow, name: str) -> TaskRow:
+    _check_names(tx, run, [name])
+    ref = TaskRef(run.id, tx.tasks.numbers_by_name(run.id, [name])[name])
+    return tx.tasks.load([ref])[ref]
 
 
 def _check_length(output: Json, name: str) -> None:

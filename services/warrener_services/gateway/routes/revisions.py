@@ -126,7 +126,8 @@ async def _revise(  # noqa: PLR0917 - who asks, for what, and how
 def _found(tx: Transaction, prefix: str, what: What) -> tuple[RunRow, str]:
     run = find_run(tx, prefix)
     if what != "rerun" and run.state in FINAL:
-        raise Conflict(f"run {run.id} is over ({run.state}); `warrener rerun --with FILE` lets it go on")
+        ways = "`warrener rerun --with FILE` lets it go on, `warrener submit --rescue` takes other parameters"
+        raise Conflict(f"run {run.id} is over ({run.state}); {ways}")
     if run.state in (RunState.ACCEPTED, RunState.CANCELLING):
         raise Conflict(f"run {run.id} is {run.state}; wait until it runs or has ended")
     run = _revised_by_all(tx, run)
