@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from rig import Hand, Rig, begin, call
 from warrener.messages.reports import Outcome
 from warrener.states import State
+from warrener_services.cli.runs.screens.shown import show_run
 from warrener_services.gateway.shown.found import find_run, run_detail
 from warrener_services.gateway.shown.task_pages import group_page
 
@@ -29,3 +32,12 @@ def test_groups_are_counted_with_and_without_a_bound(rig: Rig) -> None:
     rig.wait(seconds=1)
     groups = rig.do(lambda tx: group_page(tx, run)).groups
     assert {one.name: sum(one.counts.values()) for one in groups} == {"": 5, "bound": 1, "loose": 3, "m": 2}
+
+
+def test_an_inner_run_names_the_run_that_it_works_for(rig: Rig, capsys: pytest.CaptureFixture[str]) -> None:
+    outer = begin(rig, {"a": {"workflow": "in"}}, workflows={"in": {"tasks": {"b": call()}}})
+    rig.wait(seconds=1)
+    (inner,) = rig.do(lambda tx: tx.runs.children_of(outer))
+    for run in (outer, inner):
+        show_run(rig.do(lambda tx, run=run: run_detail(tx, find_run(tx, run))))
+    assert [line.split()[1] for line in capsys.readouterr().out.splitlines() if "within" in line] == [f"{outer},"]

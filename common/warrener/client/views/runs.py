@@ -137,6 +137,7 @@ class RunView(View):
     priority: Number | None = None
     logical_time: Instant | None = None
     site: Text | None = None
+    parent: Text | None = Field(default=None, description="Of an inner run: the run that it works for.")
     accepted_at: Instant
     finished_at: Instant | None = None
     task_count: Number = Field(default=0, description="0 until a scheduler has taken the run up. Replaced items count.")
