@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Self, TypeVar
@@ -24,6 +24,7 @@ from warrener.values.problems import (
     dotted,
     in_order,
     not_json,
+    printable,
     sentences,
     show,
 )
@@ -47,6 +48,7 @@ from warrener.workflows.planning import (
     plan_tasks,
     section_text,
     try_fixed,
+    try_fixed_courses,
 )
 from warrener.workflows.recent import Recent
 from warrener.workflows.templates.filters import Effort
@@ -142,7 +144,7 @@ class Definition:
         else:
             children = {name: known[name] for name in inner if name in known}
         workflow = fields.read(definition, problems)
-        tasks = _parse_tasks(workflow, problems, children) if workflow else ()
+        tasks = _parse_tasks(workflow, problems, children, inner if isinstance(inner, dict) else ()) if workflow else ()
         if not accepted:
             try_fixed(tasks, problems)
         whole = _whole(tasks, children)
@@ -175,6 +177,14 @@ class Definition:
         known: dict[str, dict[str, Json]] = {"params": filled, "run": self._run_fields(run)}
         tasks, size = plan_tasks(self._tasks, known, run.priority, work or Effort())
         return Plan(self.name, self.version, self.digest, filled, tasks, size)
+
+    def problems_of_every_run(self) -> list[Problem]:
+        """Return the problems that `plan` would find in conditions and lists, whatever the parameters of the run."""
+        problems = try_fixed_courses(self._tasks)
+        for name, child in self.children.items():
+            within = try_fixed_courses(child._tasks)  # noqa: SLF001
+            problems += [replace(problem, path=("workflows", name, *problem.path)) for problem in within]
+        return problems
 
     def _run_fields(self, run: RunFacts) -> dict[str, Json]:
         moment = run.logical_time.isoformat() if run.logical_time else None
@@ -246,9 +256,12 @@ def _whole(tasks: Sequence[ParsedTask], children: Mapping[str, Definition]) -> i
     return whole
 
 
-def _wrong_child(task: WrittenTask, children: Mapping[str, Definition]) -> Iterator[Problem]:
+def _wrong_child(task: WrittenTask, children: Mapping[str, Definition], inner: Container[str]) -> Iterator[Problem]:
+    """Yield the problems of a task that runs a workflow; `inner` also names those that did not pass their checks."""
     name = task.section["name"]
-    if name not in children:
+    if name in inner and name not in children:
+        yield Problem((*task.place, "workflow"), f"its workflow {printable(name)} has a problem, named beside this one")
+    elif name not in children:
         says = f"there is no workflow {show(name).removeprefix('the text ')} in workflows:"
         yield Problem((*task.place, "workflow"), says, str(name), children)
     else:
@@ -256,7 +269,7 @@ def _wrong_child(task: WrittenTask, children: Mapping[str, Definition]) -> Itera
 
 
 def _parse_tasks(
-    workflow: fields.WrittenWorkflow, problems: list[Problem], children: Mapping[str, Definition]
+    workflow: fields.WrittenWorkflow, problems: list[Problem], children: Mapping[str, Definition], inner: Container[str]
 ) -> tuple[ParsedTask, ...]:
     numbers = {task.name: n for n, task in enumerate(workflow.tasks)}
     asks = _by_section(workflow.tasks, lambda n: asked_by(workflow.tasks[n], workflow, numbers, problems), problems)
@@ -267,7 +280,7 @@ def _parse_tasks(
     problems.extend(circle_among(workflow.tasks, edges))
     for task in workflow.tasks:
         if task.kind is Kind.WORKFLOW:
-            problems.extend(_wrong_child(task, children))
+            problems.extend(_wrong_child(task, children, inner))
             if (child := children.get(task.section["name"])) is not None:
                 task.section["digest"] = child.digest
     if not problems:

@@ -166,6 +166,17 @@ def try_fixed(parsed: Sequence[ParsedTask], problems: list[Problem]) -> None:
             _try_section(task, {"attempt": 1, **FIRST}, Effort(), problems)
 
 
+def try_fixed_courses(parsed: Sequence[ParsedTask]) -> list[Problem]:
+    """Find the problems of conditions and lists that are the same in every run; it costs as much as a plan."""
+    problems: list[Problem] = []
+    work = Effort()
+    for task in parsed:
+        asks = task.asks if task.each is None else task.asks | task.each.asks
+        if (task.when or task.each) and not (asks.params or asks.run) and len(problems) <= ENOUGH:
+            _plan_task(task, {"params": {}, "run": {}}, None, work, problems)
+    return problems
+
+
 def _plan_task(
     task: ParsedTask, known: dict[str, dict[str, Json]], priority: int | None, work: Effort, problems: list[Problem]
 ) -> TaskPlan:

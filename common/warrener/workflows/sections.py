@@ -214,7 +214,8 @@ def _check_url(place: str, *, is_source: bool) -> None:
         use = "; use sftp:, which the same servers speak" if scheme in ("scp", "ssh", "rsync") else ""
         raise ValueError(f"files are staged by {', '.join(f'{known}:' for known in SCHEMES)}, not {scheme[:40]}:{use}")
     if not is_source and not SCHEMES[scheme]:
-        raise ValueError(f"{scheme}: only fetches; files go to file: or sftp:")
+        writing = " or ".join(f"{known}:" for known, writes in SCHEMES.items() if writes)
+        raise ValueError(f"{scheme}: only fetches; files go to {writing}")
     host = place.removeprefix("file://").partition("/")[0] if place.startswith("file://") else ""
     if host not in ("", "localhost") and "{{" not in host:
         raise ValueError(f"{place[:80]} names the host {host[:40]!r}: write file:{host[:40]}/… or file:/path")

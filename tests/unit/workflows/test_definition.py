@@ -769,3 +769,38 @@ def test_the_growth_of_the_defaults_is_for_tasks_that_have_what_grows():
 def test_a_planned_word_is_refused_by_its_name(fields: dict[str, object], says: str) -> None:
     with pytest.raises(InvalidWorkflow, match=says):
         Definition.parse({"workflow": "w", "tasks": {"a": {"job": {"argv": ["x"]}, **fields}}})
+
+
+@pytest.mark.parametrize(
+    ("task", "says"),
+    [
+        ({"for_each": "5"}, "expected a list"),
+        ({"for_each": {"over": ["a", "a"], "key": "item"}}, "the same key"),
+        ({"for_each": [*range(1_001)]}, "max_items"),
+        ({"when": "3"}, "expected true or false"),
+    ],
+)
+def test_conditions_and_lists_that_are_wrong_in_every_run_are_found_without_one(
+    task: dict[str, Any], says: str
+) -> None:
+    inner = {"tasks": {"t": {**task, "job": {"argv": ["true"]}}}}
+    outer = {"workflows": {"in": inner}, "tasks": {"t": {"workflow": "in"}}}
+    for top, place in ((inner, ()), (outer, ("workflows", "in"))):
+        (problem,) = Definition.parse({"workflow": "w", **top}).problems_of_every_run()
+        assert says in problem.says
+        assert problem.path[: len(place) + 2] == (*place, "tasks", "t")
+
+
+def test_what_depends_on_parameters_is_no_problem_of_every_run() -> None:
+    tasks = {"t": {"for_each": "params.files", "when": "params.wanted", "job": {"argv": ["true"]}}}
+    params = {"files": {"type": "list"}, "wanted": {"type": "boolean"}}
+    assert Definition.parse({"workflow": "w", "params": params, "tasks": tasks}).problems_of_every_run() == []
+
+
+def test_an_inner_workflow_with_a_problem_is_not_called_missing() -> None:
+    inner = {"sub": {"tasks": {"q": {"approve": True}}}}
+    with pytest.raises(InvalidWorkflow) as refusal:
+        Definition.parse({"workflow": "w", "workflows": inner, "tasks": {"one": {"workflow": "sub"}}})
+    above, within = refusal.value.problems
+    assert above == "tasks.one.workflow: its workflow sub has a problem, named beside this one"
+    assert "say approve on the task that has to wait" in within

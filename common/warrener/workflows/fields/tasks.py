@@ -171,6 +171,8 @@ class TaskReader:
         if len(found) == 1:
             return Kind(found[0])
         has = f"has {' and '.join(found)}" if found else "does not say what it does"
+        if not found and "approve" in fields:
+            has += "; say approve on the task that has to wait, or ask for values with approve: {fields: …}"
         self.problems.append(Problem(path, f"a task has exactly one of {', '.join(_KINDS)}; this one {has}"))
         return None
 

@@ -49,7 +49,7 @@ def validate(
 
     gc.disable()  # this process ends soon, and collecting garbage among 100,000 tasks takes long
     try:
-        definition = read_definition(file, wrong_names)
+        definition = read_definition(file, lambda read: [*read.problems_of_every_run(), *wrong_names(read)])
     except InvalidWorkflow as error:
         if not as_json:
             raise
