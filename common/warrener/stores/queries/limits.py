@@ -10,7 +10,7 @@ from sqlalchemy import ColumnElement, Connection, TextClause, delete, func, inse
 from warrener.lanes import Lane
 from warrener.rules.limits import Portion
 from warrener.store.limits import Holder, LimitRow, Standing
-from warrener.stores.rows import one_of
+from warrener.stores.rows import Rows, one_of
 from warrener.stores.tables import IS_IN_FLIGHT, IS_READY, deployment, limits, portions, tasks
 
 _HAS_LIMITS = tasks.c.lane.contains("@")
@@ -69,13 +69,10 @@ class SqlLimits:
             return
         among, given = one_of(self._connection, portions.c.name, portions_)
         self._connection.execute(delete(portions).where(portions.c.scheduler == scheduler, among), given)
-        rows = [
-            {"name": name, "scheduler": scheduler, **one._asdict()}
-            for name, one in sorted(portions_.items())
-            if one.size or one.wanted
-        ]
-        if rows:
-            self._connection.execute(insert(portions), rows)
+        if rows := [(name, scheduler, *one) for name, one in sorted(portions_.items()) if one.size or one.wanted]:
+            columns = (portions.c.name, portions.c.scheduler, *_PORTION)
+            new = Rows(self._connection.dialect.name, {one.name: one.type for one in columns})
+            self._connection.execute(insert(portions).from_select(columns, select(*new.table.c)), new.bind(rows))
 
     def leave(self, schedulers: Collection[str]) -> None:
         self._connection.execute(delete(portions).where(portions.c.scheduler.not_in(sorted(schedulers))))
