@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
+
 import structlog
 
 from .letter_text import ToldLetter, mail, posted
@@ -9,6 +11,11 @@ from .mail_servers import HandedOver, MailServers
 from .webhooks import Webhooks
 
 log = structlog.get_logger(__name__)
+
+
+def again_after(tries: int) -> timedelta:
+    """Return the pause after this many tries to hand a letter over: 5 s, doubled each time, a minute at most."""
+    return min(timedelta(seconds=5 << min(tries - 1, 9)), timedelta(minutes=1))
 
 
 class Channels:

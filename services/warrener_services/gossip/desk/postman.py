@@ -14,7 +14,7 @@ from warrener.runtime.crash import crash_point, register
 from warrener.store import Transaction
 from warrener.store.alerts import Letter
 
-from .channels import Channels
+from .channels import Channels, again_after
 from .folds import LetterContent
 from .letter_text import ToldLetter, named
 from .mail_servers import HandedOver
@@ -37,8 +37,6 @@ _HANDED_AT_ONCE = 8
 _LOOK_EVERY_S = 1.0
 _HANDED_WITHIN_S = 90.0  # less than a lease: no other desk has taken the letter by then
 _STOPS_WITHIN_S = 5.0
-_FIRST_AGAIN = timedelta(seconds=5)
-_LAST_AGAIN = timedelta(minutes=1)
 _REFUSED_AGAIN = timedelta(hours=1)
 _REFUSED_FOR = timedelta(days=1)
 
@@ -159,7 +157,7 @@ class Postman:
 
 
 def _pause(result: HandedOver, tries: int) -> timedelta:
-    return _REFUSED_AGAIN if result.verdict == "refused" else min(_FIRST_AGAIN * 2 ** min(tries - 1, 9), _LAST_AGAIN)
+    return _REFUSED_AGAIN if result.verdict == "refused" else again_after(tries)
 
 
 def _outcome(result: HandedOver) -> str:

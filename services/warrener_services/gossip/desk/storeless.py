@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 
 import structlog
 
 from warrener.rules.alerts import Alert
 from warrener.store.alerts import AlertRow, Letter
 
-from .channels import Channels
+from .channels import Channels, again_after
 from .folds import LetterContent, News
 from .letter_text import ToldLetter
 from .routes import Routes, Way
@@ -20,8 +20,6 @@ from .routes import Routes, Way
 log = structlog.get_logger(__name__)
 
 _LONG_AGO = datetime(1970, 1, 1, tzinfo=UTC)
-_FIRST_AGAIN = timedelta(seconds=5)
-_LAST_AGAIN = timedelta(minutes=1)
 
 
 @dataclass(slots=True)
@@ -52,8 +50,8 @@ class DirectLetters:
         result = await self._channels.send(told)
         log.warning("a letter of alerts, without the database", to=way.destination, outcome=result.outcome)
         if result.verdict == "again":
-            one.not_before = now + min(_FIRST_AGAIN * 2**one.tries, _LAST_AGAIN)
-            one.tries = min(one.tries + 1, 9)
+            one.tries += 1
+            one.not_before = now + again_after(one.tries)
         else:
             one.told_of, one.not_before, one.tries = told.letter.opened_at, now + way.window, 0
 
