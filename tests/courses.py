@@ -6,6 +6,8 @@ from random import Random
 from typing import Any
 
 from rig import call
+from warrener.messages.orders import Order
+from warrener.workflows.reading.item_files import Bookmark, Page, ReadSection
 
 ITEMS: list[list[int]] = [[1, 2, 3], [], [1]]
 ABORTING_EXIT = 3
@@ -45,6 +47,14 @@ def added(chance: Random, adder: str) -> dict[str, Any]:
     return {"tasks": {f"{adder}-{name}": chance.choice(forms) for name in chance.sample("abc", chance.randrange(3))}}
 
 
+def page_for(order: Order) -> dict[str, Any]:
+    """Return the page that a reader is ordered to read. A file has the numbers below its name, and a page two."""
+    asked = ReadSection.model_validate(order.body)
+    lines, end = int(asked.read), asked.kept + 2
+    following = Bookmark(start_bytes=end, line=end + 1, version="1") if end < lines else None
+    return Page(items=[*range(lines)][asked.kept : end], next=following).model_dump()
+
+
 def _task(chance: Random, n: int, earlier: dict[str, Any]) -> tuple[str, dict[str, Any]]:
     needed = chance.sample([*earlier], min(len(earlier), chance.choice([0, 1, 1, 2, 3])))
     needs = [_need(chance, name, earlier[name]) for name in needed]
@@ -59,9 +69,8 @@ def _task(chance: Random, n: int, earlier: dict[str, Any]) -> tuple[str, dict[st
         needs = [need for need in needs if need != followed and (isinstance(need, str) or need["task"] != followed)]
         needs.append({"task": followed, "each": True})
     elif chance.random() < 0.3:
-        task["for_each"] = {"over": chance.choice(ITEMS)} | _perhaps(
-            chance, 0.3, max_parallel=1, tolerate=1, on_failure="fail_fast"
-        )
+        bounds = _perhaps(chance, 0.3, max_parallel=1, tolerate=1, on_failure="fail_fast")
+        task["for_each"] = _source(chance, needed) | bounds
         task |= _perhaps(chance, 0.2, when="item != 2")
     elif "call" in task and chance.random() < 0.2:
         task["adds"] = task["call"]["args"]["adds"] = True
@@ -75,6 +84,14 @@ def _task(chance: Random, n: int, earlier: dict[str, Any]) -> tuple[str, dict[st
     if len(needs) > 1:
         task |= _perhaps(chance, 0.6, join=chance.choice(["none_failed", "any", "all_done"]))
     return f"t{n}", {**task, "needs": needs}
+
+
+def _source(chance: Random, needed: list[str]) -> dict[str, Any]:
+    """Draw where a map has its items from: a list, or a file that one of its needs has made."""
+    items = chance.choice(ITEMS)
+    if needed and chance.random() < 0.4:
+        return {"json_lines": str(len(items)), "made_by": chance.choice(needed)}
+    return {"over": items}
 
 
 def _need(chance: Random, name: str, task: dict[str, Any]) -> str | dict[str, Any]:

@@ -24,6 +24,8 @@ BY_HAND = {"v": 0}
 """The output that a person gives a task which is passed over."""
 _BESIDES = ("SELECT * FROM maps", "SELECT count(*) FROM interventions")
 _MAPS = "SELECT n, first, size, made, ended, failed, is_open FROM maps WHERE run = ?"
+_WITHOUT_LIST = "SELECT n FROM maps WHERE run = ? AND size = 0 AND (made > 0 OR is_open)"
+"""The maps whose file is still being read, could not be read, or was empty."""
 
 
 def _reachable() -> dict[State, set[State]]:
@@ -144,7 +146,7 @@ class Checks:
         self._check_result(name, task)
 
     def _check_result(self, name: str, task: TaskSeen) -> None:
-        if task.state is State.SUCCEEDED and task.attempt and task.kind != "workflow":
+        if task.state is State.SUCCEEDED and task.attempt and task.kind != "workflow" and not task.reads:
             ref = AttemptRef(RunId(task.run), task.n, task.attempt)
             output = json.loads(task.output or "null")
             if output not in (BY_HAND, *self._ledger.outputs.get(ref, ())):
@@ -193,7 +195,9 @@ class Checks:
 
     def _check_needs(self, run: str, own: dict[int, TaskSeen]) -> None:
         self._read_needs(run, own)
-        maps = self._check_maps(run, own)
+        lists = self._check_maps(run, own)
+        reading = {n for (n,) in self._disk.connection.execute(_WITHOUT_LIST, (run,))}
+        maps = {n: items for n, items in lists.items() if n not in reading}
         edges: dict[int, list[str | None]] = defaultdict(list)
         chained: dict[int, str | None] = {}  # what a map says that another one follows, if it never had items
         for upstream, n, condition in self._needs.get(run, ()):
@@ -214,7 +218,7 @@ class Checks:
         for task in own.values():
             if run in self.reopened and task.n in halted:
                 continue  # what was cancelled before counts for what runs again, and what is being cancelled does not
-            left_out = task.parent in maps and task.n not in maps[task.parent]  # its map has found other items since
+            left_out = task.parent in lists and task.n not in lists[task.parent]  # its map has other items by now
             is_free = left_out or task.n in self._overtaken[run] or self._course.is_given(task)
             if task.state is not State.CANCELLED and not is_free:
                 self._check_join(task, edges[task.n], chained.get(task.n))
@@ -224,7 +228,8 @@ class Checks:
         chained = {n for _, n, condition in self._needs.get(run, ()) if condition == "each"}
         rows = self._disk.connection.execute(_MAPS, (run,)).fetchall()
         for n, first, size, made, ended, failed, is_open in rows:
-            items = [task for task in own.values() if task.parent == n and first <= task.n < first + size]
+            # Until it has a list, a map counts its reader.
+            items = [task for task in own.values() if task.parent == n and first <= task.n < first + (size or made)]
             over = [task for task in items if task.state in FINAL]
             bad = [task for task in over if task.state not in (State.SUCCEEDED, State.SKIPPED)]
             name, state = f"{run}/{n}", own[n].state

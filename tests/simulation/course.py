@@ -87,7 +87,8 @@ class Course:
         """See that no more tasks are at work than the run, each group and each map allow."""
         top, going = self._definition(run.id), Counter[tuple[str, int | None]]()
         for task in own.values():
-            if task.state in IN_FLIGHT or any(one.state not in FINAL_RUNS for one in self._children(task)):
+            has_child = any(one.state not in FINAL_RUNS for one in self._children(task))
+            if (task.state in IN_FLIGHT or has_child) and not task.reads:
                 said = self._said(task)
                 going["the run", top.get("max_parallel")] += 1
                 if "group" in said:
@@ -160,7 +161,8 @@ class Course:
             wanted["p"] = self._changed[task.run, task.n]
         if "item" in told:
             place = int(order.task_name.partition("[")[2].partition("]")[0])
-            over, batch = said["for_each"]["over"], said["for_each"].get("batch")
+            each = said["for_each"]
+            over, batch = each["over"] if "over" in each else [*range(int(each["json_lines"]))], each.get("batch")
             wanted["item"] = over[place * batch :][:batch] if batch else over[place]
         if "grow" in said.get("retry", ()) and "repeat" not in said and task.run not in self._reopened:
             late = [cause for cause, _ in self._attempts(task, order.attempt)].count("timeout")
@@ -185,7 +187,7 @@ class Course:
 
     def _said(self, task: TaskSeen) -> dict[str, Any]:
         said: dict[str, Any] = self._definition(task.run)["tasks"].get(self._head(task).name, {})
-        return said
+        return {} if task.reads else said
 
     def _children(self, task: TaskSeen) -> list[RunSeen]:
         return [run for run in self._runs.values() if run.parent == task.run and run.parent_n == task.n]

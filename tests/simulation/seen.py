@@ -64,6 +64,11 @@ class TaskSeen:
         return '"cleans"' in self.policy
 
     @property
+    def reads(self) -> bool:
+        """Whether the task reads the file of a map."""
+        return self.name.endswith("[]")
+
+    @property
     def case(self) -> str | None:
         """The case that a switch has chosen."""
         return json.loads(self.output) if self.lane == "switch" and self.output else None

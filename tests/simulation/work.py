@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any
 
+from courses import page_for
 from simulation.broker import OUTSIDE
 from simulation.faults import Faults
 from simulation.loop import LIFE, Life, SimLoop
@@ -84,6 +85,8 @@ class Ledger:
     def output(self, order: Order) -> dict[str, Any]:
         """Make an output that tells which performance it is of."""
         self.numbers += 1
+        if "read" in order.body:
+            return page_for(order)
         output: dict[str, Any] = {"attempt": str(order.ref), "v": self.numbers}
         if "adds" in order.body.get("args", ()):
             names = ("a", "ab", "b", "")[self.numbers % 4]

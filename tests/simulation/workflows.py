@@ -59,6 +59,9 @@ def _branch(rng: Random, earlier: dict[str, Any]) -> dict[str, Any]:
     if needs:
         task |= {"needs": needs, "join": rng.choice(["all_succeeded", "none_failed", "any", "all_done"])}
         task["recovers"] = rng.random() < 0.5 and any(need.get("on") in ("failed", "done") for need in needs)
+    if "for_each" in task and needs and rng.random() < 0.5:  # the name of the file tells how many lines it has
+        lines = len(task["for_each"].pop("over"))
+        task["for_each"] |= {"json_lines": str(lines), "made_by": rng.choice(needs)["task"]}
     if rng.random() < 0.2:
         task["when"] = rng.choice([*states, "run.id > 'h'"])
     if rng.random() < 0.1:

@@ -15,6 +15,7 @@ from rig import Hand, Rig, in_parts
 from sampling import some
 from warrener.errors import Cause
 from warrener.ids import AttemptRef, RunId
+from warrener.kinds import Kind
 from warrener.messages.orders import Order
 from warrener.messages.reports import Outcome
 from warrener.messages.submissions import RunRequest, Submit
@@ -32,6 +33,8 @@ class Course:
 
     def __init__(self, rig: Rig, caller: Hand, chance: Random) -> None:
         self._rig, self._caller, self._chance = rig, caller, chance
+        self._stager = Hand("stager", Kind.STAGE, slots=50)
+        rig.hire(self._stager)
         self._seen = 0
         self._taken: set[AttemptRef] = set()
         self._open: list[Order] = []
@@ -54,7 +57,9 @@ class Course:
         if not self._open:
             return False
         order = self._open.pop(self._chance.randrange(len(self._open)))
-        if order.ref in {stop.ref for stop in self._caller.stops}:
+        if order.task_kind is Kind.STAGE:
+            self._read(order)
+        elif order.ref in {stop.ref for stop in self._caller.stops}:
             self._rig.deliver(self._caller.report(order, Outcome.CANCELLED, cause=Cause.CANCELLED))
         elif self._chance.random() < self.fails:
             code = self._chance.choice([1, courses.ABORTING_EXIT])
@@ -65,9 +70,18 @@ class Course:
             self._rig.deliver(self._caller.report(order, output=1))
         return True
 
+    def _read(self, order: Order) -> None:
+        """Read a page for a map, unless the order is refused by now."""
+        self._rig.deliver(self._stager.claim(order))
+        for grant in [grant for grant in self._stager.grants if grant.ref == order.ref]:
+            if self._chance.random() < self.fails:
+                self._rig.deliver(self._stager.report(grant, Outcome.FAILED, cause=Cause.ERROR))
+            else:
+                self._rig.deliver(self._stager.report(grant, output=courses.page_for(order)))
+
     def pass_time(self, seconds: float = 1) -> None:
         self._rig.wait(seconds=seconds)
-        self._rig.deliver(self._caller.beat())
+        self._rig.deliver(self._caller.beat(), self._stager.beat())
 
     def meddle(self, run: RunId) -> None:
         """Want something of the run, or of one of its tasks."""
