@@ -24,7 +24,7 @@ from warrener.errors import TaskFailed
 from warrener.files.site import Site
 from warrener.ids import BootId, WorkerName
 from warrener.kinds import Kind
-from warrener.performer import Assignment, Outliving, Performer
+from warrener.performer import Assignment, KeepsLogs, Light, Outliving, Performer
 from warrener.targets.local import LocalTarget
 from warrener.transfers import open_transfers
 from warrener.values.json_text import Json
@@ -266,5 +266,32 @@ def test_only_what_can_outlive_a_worker_is_left_by_one_that_stops(place: Place) 
         assert isinstance(later, Outliving)
         await later.forget(again.ref)
         assert list(await later.recover()) == []
+
+    place.play(scenario())
+
+
+def test_light_work_ends_once_and_as_it_would_be_performed(place: Place) -> None:
+    async def scenario() -> None:
+        performer, ends = place.again(), list[BaseException | None]()
+        assignment = place.assignment(place.endless)
+        if not isinstance(performer, Light):
+            return
+        begun = performer.begin(assignment, lambda _, error: ends.append(error))
+        if begun is None:
+            assert not place.busy()  # it must be performed
+            return
+        await until(place.busy)
+        begun.cancel()
+        await until(lambda: ends)
+        await place.rests(assignment)
+        assert [type(error) for error in ends] == [asyncio.CancelledError]
+
+    place.play(scenario())
+
+
+def test_no_whole_log_is_kept_of_work_that_never_began(place: Place) -> None:
+    async def scenario() -> None:
+        if isinstance(performer := place.again(), KeepsLogs):
+            assert await performer.whole_log(place.assignment(place.well).ref, 0) is None
 
     place.play(scenario())

@@ -509,8 +509,8 @@ async def test_a_scheduler_that_is_slow_to_begin_is_not_taken_for_dead(world: Wo
     async with world.scheduler(broker=Slow(world.connect(), BrokerUnavailable)):
         await wait_for_owner(world, "one")
         async with world.scheduler("two"):
-            await until(lambda: world.store.read(lambda tx: "two" in {row.name for row in tx.schedulers.all()}))
-            await asyncio.sleep(3)  # three leases
+            beats = lambda tx: {row.name: row.beat for row in tx.schedulers.all()}.get("two", 0)  # noqa: E731
+            await until(lambda: world.store.read(beats), lambda beat: beat > 12)  # three leases
             assert await owners(world) == {"one"}
             there.set()
             await wait_for_owners(world, {"one", "two"})

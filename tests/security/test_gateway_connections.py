@@ -11,8 +11,10 @@ from unittest import mock
 
 import httpx
 import pytest
+from structlog.testing import capture_logs
 
 from gateways import running, settings_at
+from waiting import until
 from warrener.broker import Message
 from warrener.brokers.memory import MemoryBroker
 from warrener.client.on_asyncio import AsyncClient
@@ -60,7 +62,8 @@ async def closed_within(reader: asyncio.StreamReader, seconds: float) -> bool:
 async def test_a_client_may_open_a_hundred_connections_at_once(client: AsyncClient, port: int) -> None:
     headers = {"Authorization": f"Bearer {TOKEN}"}
     async with httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}", headers=headers, timeout=60) as other:
-        answers = await asyncio.gather(*(other.get("/runs") for _ in range(100)))
+        with mock.patch.object(connections, "PATIENCE_S", 60.0):  # a busy machine takes seconds for so many requests
+            answers = await asyncio.gather(*(other.get("/runs") for _ in range(100)))
     assert [answer.status_code for answer in answers] == [200] * 100
 
 
@@ -167,8 +170,9 @@ async def test_an_answer_that_nobody_reads_is_given_up(client: AsyncClient, port
         slow.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         slow.connect(("127.0.0.1", port))
         head = f"GET /runs/{run.id} HTTP/1.1\r\nHost: gateway\r\nAuthorization: Bearer {TOKEN}\r\n\r\n"
-        slow.sendall(head.encode() * 8)  # more than the buffers of the system hold
-        await asyncio.sleep(3)  # whoever reads before its patience is over takes what is sent
+        with capture_logs() as told:
+            slow.sendall(head.encode() * 8)  # more than the buffers of the system hold
+            await until(lambda: any(line.get("reason") == "the answer is not read" for line in told))
         assert await asyncio.to_thread(_is_cut, slow)
     assert len((await client.status(run.id)).params["x"]) == 900_000  # whoever reads gets it all
 

@@ -90,8 +90,12 @@ def leaves_a_talker():
 
 @worker.function
 def closes():
-    signal.alarm(1)
+    signal.alarm(600)
     with sys.stdout as out: out.write("the last\\n")
+
+@worker.function
+def alarm():
+    return signal.alarm(0)
 
 @worker.function
 def detaches(file: str):
@@ -198,7 +202,7 @@ async def test_what_is_printed_after_its_end_is_in_nobodys_log(call: Caller) -> 
 
 async def test_what_a_call_leaves_behind_does_not_harm_the_next(call: Caller) -> None:
     await call("closes")
-    await asyncio.sleep(1.1)  # until the alarm that it has set would ring
+    assert await call("alarm") == 0
     await call("prints")
     assert "".join(text for stream, text in call.printed if stream == "stdout") == "the last\nout\n"
 
