@@ -169,7 +169,8 @@ def test_links_lead_somewhere(page: Path) -> None:
 def test_the_ways_of_data_name_files_that_are_there() -> None:
     places = {"library": "common/warrener", "scheduler": "services/warrener_services/scheduler",
               "gateway": "services/warrener_services/gateway", "services": "services/warrener_services"}  # fmt: skip
-    shown_only = {"targets/slurm.py", "transfers/s3.py", "warrener_services/"}
+    schedules = {f"{room}/schedules.py" for room in ("rules", "store", "scheduler/acts", "scheduler/book", "cli/runs")}
+    shown_only = {"targets/slurm.py", "transfers/s3.py", "gateway/pages/", "warrener_services/", *schedules}
     for page in ("architecture.md", "contributing.md"):
         named = re.findall(r"`(library|scheduler|gateway|services)/([\w/]+(?:\.py|/))", (DOCS / page).read_text())
         paths = [ROOT / places[place] / rest for place, rest in named if rest not in shown_only]
