@@ -30,7 +30,10 @@ async def kills(campaign: Campaign) -> None:
 
 
 async def strike(campaign: Campaign, name: str, *, late_s: float, away_s: float, limit_s: float | None) -> None:
-    """Kill one program, start it again, and measure when it works again."""
+    """Kill one program, start it again, and measure when it works again.
+
+    Without a limit, other faults go on meanwhile: the broker alone may be away for half a minute.
+    """
     deployment = campaign.deployment
     await asyncio.sleep(late_s)
     proves = await _proof(campaign, name)
@@ -41,12 +44,14 @@ async def strike(campaign: Campaign, name: str, *, late_s: float, away_s: float,
     await asyncio.to_thread(deployment.again, name)
     if name.startswith("job-"):
         campaign.history.note("again", target=name, host=name.partition("-")[2])
-    took_s = await _works_again(campaign, name, proves, again_s)
+    took_s = await _works_again(campaign, name, proves, again_s, 120 if limit_s is None else 30)
     campaign.figure("restart to new work, s", took_s, target=name, limit=limit_s)
     campaign.over("kill", name, trial)
 
 
-async def _works_again(campaign: Campaign, name: str, proves: Callable[[Line], bool], again_s: float) -> float | None:
+async def _works_again(
+    campaign: Campaign, name: str, proves: Callable[[Line], bool], again_s: float, within_s: float
+) -> float | None:
     """Return how soon a program did new work.
 
     A worker is offered more than the load has: which one gets the next task is chance, and no matter of its restart.
@@ -54,14 +59,14 @@ async def _works_again(campaign: Campaign, name: str, proves: Callable[[Line], b
     kind = name.partition("-")[0]
     if kind in ("job", "call"):
         async with campaign.traffic.flowing(campaign.load.alike(kind), rate=_OFFERED_PER_S):
-            return await campaign.first_start(proves, again_s)
+            return await campaign.first_start(proves, again_s, within_s=within_s)
     if kind == "scheduler":
-        return await campaign.first_start(proves, again_s)
+        return await campaign.first_start(proves, again_s, within_s=within_s)
 
     async def accepts() -> bool:
         return campaign.traffic.gateway_accepted_s > again_s
 
-    return await campaign.until(accepts, within_s=30)
+    return await campaign.until(accepts, within_s=within_s)
 
 
 async def _proof(campaign: Campaign, name: str) -> Callable[[Line], bool]:
