@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from trials.load.requests import Load, Request
 
 from .campaign import Options, Plan
-from .campaigns.clocks import clock, wrong_clocks
+from .campaigns.clocks import LEASE_S, clock, wrong_clocks
 from .campaigns.gossips import gossip
 from .campaigns.hardships import disk, mixed, small_disks
 from .campaigns.hostile import hostile
@@ -71,6 +71,7 @@ PLANS: dict[str, Plan] = {
     "clock": Plan(
         clock, "programs start under clocks that are hours or years off, and clocks step", minutes=4,
         load=lambda load, _: load.timed(), surroundings=wrong_clocks,
+        settings={**QUICK, "WARRENER_LEASE": f"{LEASE_S}s"},
     ),
     "hostile": Plan(
         hostile, "jobs and calls attack their workers, and a worker everybody", minutes=3, slots=8, rate=4, load=_rude,

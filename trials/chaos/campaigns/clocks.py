@@ -17,7 +17,9 @@ from trials.servers.hosts import Host
 FAKETIME = next(iter(Path("/usr/lib").glob("*/faketime/libfaketime.so.1")), None)
 _HOUR_S, _DAY_S = 3_600, 86_400
 _WRONG_S = (-800 * _DAY_S, -_DAY_S, -_HOUR_S, _HOUR_S, _DAY_S, 800 * _DAY_S)
-_STEPS_S = (*_WRONG_S, -7, 7, 0, 0)
+LEASE_S = 12
+"""Longer than both schedulers are away when they start anew together. A shorter one ends whatever the clocks say."""
+_STEPS_S = (*_WRONG_S, -LEASE_S - 1, LEASE_S + 1, 0, 0)
 _TAKEN = """
 SELECT run, name, attempt FROM tasks WHERE kind = 'job' AND name <> 'again' AND attempt > 1 AND run IN
   (SELECT id FROM runs WHERE owner = 'chaos')"""
