@@ -239,6 +239,10 @@ def cancel_child(tick: Tick, row: TaskRow) -> None:
 
 
 def _going_child(tick: Tick, row: TaskRow) -> RunRow | None:
+    """Return the run that works for a task, or is about to; the store lacks one that began in this tick."""
+    for new in tick.runs.new.values():
+        if new.works_for == row.ref and new.state not in FINAL:
+            return new
     loaded = tick.tx.runs.child_of(row.ref)
     child = None if loaded is None else tick.runs.fresh(loaded)
     return child if child is not None and (child.state not in FINAL or _is_tried_again(tick, child)) else None

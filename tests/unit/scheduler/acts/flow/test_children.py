@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from rig import Hand, Rig, call
+from rig import Hand, Rig, begin, call
 from warrener import Workflow
 from warrener.errors import Cause, InvalidWorkflow
 from warrener.ids import RunId, TaskRef
@@ -304,3 +304,14 @@ def test_items_within_items_have_a_bound(rig: Rig, caller: Hand) -> None:
     rig.wait(seconds=1)
     rows = [row for inner in rig.all_runs() for row in rig.do(lambda tx, inner=inner: tx.tasks.of_run(inner))]
     assert any("3,000,000 tasks; 1,000,000 are taken at most" in (row.message or "") for row in rows)
+
+
+def test_a_cancel_reaches_an_inner_run_that_began_in_the_same_tick(rig: Rig) -> None:
+    run = begin(rig, {"a": {"workflow": "in", "approve": True}}, workflows={"in": {"tasks": {"b": call()}}})
+    rig.wait(seconds=1)
+    wishes = [Wish(run, "approve", rig.now, None, '{"tasks": ["a"]}'), Wish(run, "cancel", rig.now)]
+    rig.do(lambda tx: tx.write(Changes(wanted=wishes)))
+    for _ in range(3):
+        rig.wait(seconds=10)
+    assert [rig.run(one).state for one in rig.all_runs()] == [RunState.CANCELLED] * 2
+    rig.check()
