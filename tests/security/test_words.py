@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import json
 import pickle
-import time
 from datetime import timedelta
 from typing import Any
 
 import pytest
 
+from growth import grows_too_fast
 from rig import Hand, Rig, call, job
 from warrener.errors import InvalidMessage
 from warrener.kinds import Kind
@@ -303,19 +303,16 @@ def test_work_for_workers_under_a_penalty_grows_with_their_number_and_not_with_i
     rig = Rig()
     until = rig.now + timedelta(minutes=5)
 
-    def seconds(number: int) -> float:
+    def restrain(number: int) -> None:
         fleet = Fleet(most=number)
         penalty = Penalty("h", 5, 1, until, "disk", rig.now)
         fleet.restraints.penalties = {f"h{index}": penalty for index in range(number)}
-        began_s = time.process_time()
         for index in range(number):
             fleet.hear(Hand(f"w{index}", Kind.JOB).beat(host=f"h{index}"), rig.now)
         for _ in range(5):
             fleet.restrain(rig.now)
-        return time.process_time() - began_s
 
-    small, large = min(seconds(1_000) for _ in range(3)), min(seconds(4_000) for _ in range(3))
-    assert large < 6 * small
+    assert not grows_too_fast(restrain, 1_000, 4_000)
 
 
 # ── gossip ───────────────────────────────────────────────────────────────────────────────────────────────────
