@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+from codecs import BOM_UTF8
 from typing import BinaryIO
 
 from pydantic import BaseModel, ConfigDict, Field
@@ -60,7 +61,7 @@ def read_page(file: BinaryIO, at: Bookmark, *, is_json: bool) -> Page:
     start, number, room = file.seek(at.start_bytes), at.line, PAGE_BYTES
     while start <= MAX_FILE_BYTES and (line := file.readline(PAGE_BYTES + 1)):
         _check_length(len(line), number)
-        if line.strip():
+        if line.removeprefix(BOM_UTF8).strip():
             item, length = _item(line, number, is_json=is_json)
             room -= length
             if room < 0:

@@ -108,6 +108,8 @@ def reading(rig: Rig, caller: Hand, tmp_path: Path) -> Reading:
         ({"lines": "names", "batch": 2, "max_items": 2}, "a\nb\nc\n", [["a", "b"], ["c"]]),
         ({"lines": "{{ tasks.list.output }}{{ params.end }}"}, "a", ["a"]),
         ({"lines": "names"}, "\n", []),
+        ({"lines": "names"}, "\ufeff\r\na", ["a"]),
+        ({"json_lines": "names"}, "\ufeff", []),
     ],
 )
 def test_each_line_is_an_item_that_others_can_follow(
