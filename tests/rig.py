@@ -139,6 +139,7 @@ class Hand:
         boot: str = "b1",
     ) -> None:
         self.name, self.kind, self.slots, self.site, self.boot = WorkerName(name), kind, slots, site, BootId(boot)
+        self.host = name
         self.apps = [app] if kind is Kind.CALL else []
         self.grants: list[Grant] = []
         self.refusals: list[tuple[AttemptRef, str]] = []
@@ -167,7 +168,7 @@ class Hand:
     def beat(self, *held: Grant, state: str = "up", **more: Any) -> Heartbeat:
         beat = Heartbeat(
             worker=self.name, boot=self.boot, seq=next(self._numbers), task_kind=self.kind, apps=self.apps,
-            site=self.site, host=self.name, member=self.name, slots=self.slots, free=self.slots, state=state,
+            site=self.site, host=self.host, member=self.name, slots=self.slots, free=self.slots, state=state,
             attempts=[Held(run=one.run, n=one.n, attempt=one.attempt, token=one.token) for one in held],
         )  # fmt: skip
         return beat.model_copy(update=more)

@@ -4,7 +4,8 @@
 
 A host gets a strike for
 
-- a worker that died while it held something, once for each life, and once for each task that may have killed it;
+- a worker that died while it held something: once for all that die together, and once for each task that may have
+  killed one;
 - a failure that the worker itself puts down to the host: a full disk, no more processes;
 - an environment that could not be built, or files that could not be staged, if another host lately did such work, and
   no other host failed at the same task.
@@ -33,9 +34,16 @@ _COMPARED = frozenset({Cause.ENV, Cause.STAGE})
 
 
 def worker_died(tick: Tick, worker: str, boot: str, tasks: Collection[TaskRef]) -> None:
-    """Give a host a strike for a worker's life that ended while it held these tasks."""
+    """Give a host a strike for a worker's life that ended while it held these tasks.
+
+    A strike since the worker was last heard is for the same trouble: for another worker of a host that has lost its
+    power, or by another scheduler, which has noticed the death in its own shards.
+    """
     known = tick.book.fleet.get(worker)
-    if known is not None and tick.book.troubles.is_new_life(boot):
+    if known is None or not tick.book.troubles.is_new_life(boot):
+        return
+    penalty = tick.book.fleet.restraints.penalties.get(known.host)
+    if penalty is None or penalty.at < known.seen_at:
         _strike(tick, known.host, tasks, f"its worker {worker} died")
 
 

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import Any
 
-from rig import Hand, Rig, job, jobber
+import pytest
+
+from rig import Hand, Rig, at_once, job, jobber
 from warrener.errors import Cause
 from warrener.ids import RunId
 from warrener.kinds import Kind
 from warrener.messages.reports import Outcome
-from warrener.rules.fleet.penalties import FIRST
+from warrener.rules.fleet.penalties import FIRST, strike
+from warrener.store import Changes
 
 
 def fail_at(rig: Rig, hand: Hand, runs: int, **report: Any) -> list[RunId]:
@@ -63,6 +67,29 @@ def test_a_task_that_kills_its_worker_again_and_again_is_one_strike_against_a_ho
         rig.outlive(witness)
     (penalty,) = rig.do(lambda tx: tx.restraints.penalties())
     assert (penalty.host, penalty.strikes) == ("w", 1)
+
+
+@pytest.mark.parametrize(("after_s", "strikes"), [(1, 1), (-1, 2)])
+def test_a_strike_since_a_worker_was_last_heard_is_that_for_its_death(
+    rig: Rig, witness: Hand, after_s: int, strikes: int
+) -> None:
+    hand = jobber("w")
+    rig.hire(hand)
+    rig.start(hand)
+    by_another_scheduler = strike(None, "w", "its worker w died", rig.now + timedelta(seconds=after_s))
+    at_once(rig.store.apply(lambda _: (None, Changes(penalties=[by_another_scheduler]))))
+    rig.outlive(witness)
+    assert [penalty.strikes for penalty in rig.do(lambda tx: tx.restraints.penalties())] == [strikes]
+
+
+def test_a_host_that_dies_with_three_workers_gets_one_strike(rig: Rig, witness: Hand) -> None:
+    for name in "abc":
+        hand = jobber(name, boot=f"b{name}")
+        hand.host = "meadow"
+        rig.hire(hand)
+        rig.start(hand)
+    rig.outlive(witness)
+    assert [(one.host, one.strikes) for one in rig.do(lambda tx: tx.restraints.penalties())] == [("meadow", 1)]
 
 
 def stage_at(rig: Rig, hand: Hand, outcome: Outcome, *, workflow: str, **more: Any) -> None:
