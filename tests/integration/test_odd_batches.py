@@ -19,10 +19,10 @@ from batch_systems import QUICK, batch_target, shared_slurm
 from trials.servers.slurm import SlurmServer
 from waiting import until
 from warrener.ids import AttemptRef
-from warrener.target import Ended, Job, Lost, Postponed, Seen, Started
+from warrener.target import CannotTell, Ended, Job, Lost, Postponed, Seen, Started
 from warrener.targets.batch import member
 from warrener.targets.batch.reach import Here
-from warrener.targets.batch.system import Answer, Question
+from warrener.targets.batch.system import Answer, Batch, Question
 from warrener.targets.batch.systems.slurm import Slurm
 from warrener.targets.batch.target import BatchTarget
 
@@ -93,6 +93,24 @@ def wrapped(folder: Path, env: Mapping[str, str], **scripts: str) -> dict[str, s
 
 
 # ── batches that are there more than once, or less ───────────────────────────────────────────────────────────────
+
+
+async def test_what_waits_of_a_batch_that_is_over_is_cancelled_by_its_own_site_alone(
+    again, job, slurm, tmp_path
+) -> None:
+    for name, site in (("wr000000000001", "site"), ("wr000000000002", "another site")):
+        gone = Batch(name, tmp_path / site / "batches" / name, 2, "true", ["--hold"])
+        await Here(slurm.env).ask(Slurm().submit(gone))
+
+    async def held() -> set[str]:
+        rows = await Here(slurm.env).ask(Slurm().look())
+        assert not isinstance(rows, CannotTell)
+        return {row.member.batch for row in rows if row.phase == "held"}
+
+    assert len(await held()) == 2
+    target = again()
+    assert (await end_of(target, await start(target, job("true")))).exit_code == 0
+    assert await until(held, lambda names: len(names) < 2) == {"wr000000000002"}
 
 
 async def test_a_second_copy_that_has_ended_ends_no_attempt(again, job, tmp_path) -> None:

@@ -12,7 +12,7 @@ import multiprocessing
 import os
 import time
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
 from typing import Any, TypeVar
@@ -135,6 +135,7 @@ class _Campaign(Trials):
     rng: Random
     deaths: int = 0
     """How often the controller was killed: it may forget what it took a moment before."""
+    sites: list[_Site] = field(default_factory=list)
 
     async def trial(self, seed: str) -> None:
         rng = Random(seed)
@@ -144,6 +145,7 @@ class _Campaign(Trials):
         cancels = frozenset(n for n in range(len(lengths_s)) if rng.random() < 0.15)
         by_hand = rng.random() < 0.2
         site.folder.mkdir(parents=True)
+        self.sites.append(site)
         number, deaths = self.begins("lives", run, cancels=sorted(cancels), by_hand=by_hand), self.deaths
         people = [asyncio.create_task(self._submit_again(site, rng))] if rng.random() < 0.5 else []
         people += [asyncio.create_task(self._cancel_by_hand(site, rng))] if by_hand else []
@@ -271,7 +273,8 @@ async def carry_out(folder: Path, options: Options) -> Verdict:
 async def _look_for_the_rest(campaign: _Campaign) -> None:
     """Wait until no job of the trials waits in Slurm, and no process is left.
 
-    A controller that was killed may say of a job that has ended that it runs, for minutes.
+    A controller that was killed may say of a job that has ended that it runs, for minutes. It may also queue such
+    a job again; the worker cancels it when it has its next job.
     """
     sites = str(campaign.folder / "sites").encode()
 
@@ -279,13 +282,25 @@ async def _look_for_the_rest(campaign: _Campaign) -> None:
         rows = await Here(campaign.slurm.env).ask(Slurm().look())
         if isinstance(rows, CannotTell):
             return [rows.why]
-        jobs = [row.id for row in rows if row.phase in ("waiting", "held")]
-        return jobs + await asyncio.to_thread(_processes, sites)
+        waiting = [row for row in rows if row.phase in ("waiting", "held")]
+        for site in campaign.sites:
+            if any(Path(row.folder).is_relative_to(site.folder) for row in waiting):
+                await _next_job(site)
+        return [row.id for row in waiting] + await asyncio.to_thread(_processes, sites)
 
     try:
         await until(rest, lambda found: not found, within_s=60)
     except TimeoutError as error:
         campaign.wrong(f"left behind: {error}", "stuck")
+
+
+async def _next_job(site: _Site) -> None:
+    """Let a new life of a worker do one more job: only with a job does it ask Slurm."""
+    target, ref = site.target(), site.ref(len(site.lengths_s))
+    job = Job(argv=("/bin/true",), folder=site.folder / "run", env={})
+    if isinstance(started := await target.start(ref, job, note="note"), Started):
+        await until(lambda: target.look([started], 5), lambda seen: isinstance(seen[ref], Ended | Lost))
+        await target.forget(started)
 
 
 def _processes(mark: bytes) -> list[str]:

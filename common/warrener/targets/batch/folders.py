@@ -12,12 +12,13 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import re
 import secrets
 import shlex
 import shutil
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
@@ -89,6 +90,14 @@ class BatchFolders:
                 if _NAME.fullmatch(name):
                     with contextlib.suppress(OSError, ValueError, KeyError, TypeError):
                         yield self._read(name)
+
+    def removed(self, folders: Mapping[str, str]) -> Collection[str]:
+        """Of some batches with their folders, return those that were here and are gone; none if that is unknown."""
+        ours = {name for name, folder in folders.items() if folder == str(self._folder / name)}
+        try:
+            return ours.difference(os.listdir(self._folder))  # noqa: PTH208 - names only
+        except OSError:
+            return ()
 
     def note_submitted(self, name: str, number: str) -> None:
         """Keep the number of a batch; without it, the next life of the worker looks for the batch once more."""

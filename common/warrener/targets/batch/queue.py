@@ -44,6 +44,10 @@ class Queue:
     def rows_of_batch(self, batch: str) -> Iterable[Row]:
         return (row for rows in self._batches.get(batch, {}).values() for row in rows)
 
+    def waiting(self) -> Mapping[str, str]:
+        """Return the folders of the batches with members that have not begun, by their names."""
+        return {batch: row.folder for batch in self._batches for row in pending(self.rows_of_batch(batch))}
+
     def ask_soon(self) -> None:
         self._ask_at_s = min(self._ask_at_s, asyncio.get_running_loop().time() + self._patience.ask_soon)
 

@@ -115,6 +115,8 @@ class Row(NamedTuple):
     node: str = ""
     ended_by: EndedBy = ""
     """What ended it, or keeps it from beginning, as the batch system knows; its exit codes are not to be trusted."""
+    folder: str = ""
+    """The folder of its batch, where it begins; a history does not tell it."""
 
 
 Rows = Sequence[Row] | CannotTell

@@ -64,7 +64,7 @@ class BatchTarget:
         )
         submitter = Submitter(self._folders, system, reach, patience, lambda: self._looker.present)
         self._starter = BatchStarter(self._attempts, system, submitter, self._folders, heeds_s=heeds_s, keeper=keeper)
-        self._queue = Queue(system, reach, patience, self._cancel_stopped)
+        self._queue = Queue(system, reach, patience, self._heard)
         self._looker = Looker(self._attempts, self._folders, system, self._queue, self._starter, patience=patience)
         self._starting: dict[AttemptRef, asyncio.Task[Started | Postponed]] = {}
 
@@ -135,6 +135,18 @@ class BatchTarget:
     def folder_of(self, ref: AttemptRef) -> Path:
         """Return the folder with an attempt's files."""
         return self._attempts / ref.file_name
+
+    async def _heard(self, now_s: float) -> None:
+        await self._cancel_stopped(now_s)
+        await self._cancel_strays()
+
+    async def _cancel_strays(self) -> None:
+        """Cancel what waits of batches that are over: a late submission, or jobs whose ends a controller forgot."""
+        waiting = self._queue.waiting()
+        strays = await asyncio.to_thread(self._folders.removed, waiting) if waiting else ()
+        if strays and not await self._is_fenced():
+            for batch in strays:
+                await self._queue.cancel_batch(batch)
 
     async def _cancel_stopped(self, now_s: float) -> None:
         """Cancel the jobs of attempts that are to end: those that wait, and those whose runners do not heed it."""

@@ -87,8 +87,8 @@ class Slurm:
         return Question(("sbatch", "--parsable", *options), _submitted, given=script, within_s=_PATIENCE_S, costs="act")
 
     def look(self) -> Question[Rows]:
-        # The name comes last: in that of other people's jobs may be anything.
-        argv = ("squeue", "-r", "-t", "all", "-u", str(os.getuid()), "-o", "%i|%T|%r|%N|%j")
+        # The name and the folder come last: in those of other people's jobs may be anything.
+        argv = ("squeue", "-r", "-t", "all", "-u", str(os.getuid()), "-o", "%i|%T|%r|%N|%j|%Z")
         return Question(argv, _looked, costs="look")
 
     def history(self, batches: Collection[str]) -> Question[Rows]:
@@ -173,12 +173,13 @@ def _row(line: str) -> Row | None:
     place = _PLACE.fullmatch(fields[0])
     if place is None or len(fields) < 5:  # noqa: PLR2004 - as asked for
         return None
-    _, said, reason, node, name = fields
+    _, said, reason, node, rest = fields
+    name, _, folder = rest.partition("|")
     word, _, by = said.partition(" by ")
     told = f"by user {by}" if by else ("" if reason == "None" else reason)
     ended_by: EndedBy = "its node" if GIVEN_UP.fullmatch(reason) else ENDED_BY.get(word, "")
     phase = _phase(word, reason)
-    return Row(BatchMember(name, int(place[2])), place[1], fields[0], phase, word, told, node, ended_by)
+    return Row(BatchMember(name, int(place[2])), place[1], fields[0], phase, word, told, node, ended_by, folder)
 
 
 def _phase(word: str, reason: str) -> Phase:
