@@ -14,6 +14,8 @@ from trials.servers.hosts import Host
 KNOWN_WITHIN_S, MAILED_WITHIN_S, ANEW_WITHIN_S = 15.0, 20.0, 40.0
 _OWNER_WAITS_S = 5.0
 """How much longer than a lease its owner waits."""
+_SPARED_FROM = 6
+"""From this attempt on, a task may end in peace: after ten losses it would fail, as is promised."""
 
 
 @dataclass(slots=True)
@@ -49,11 +51,12 @@ async def hosts(campaign: Campaign) -> None:
 
 
 async def _victims(campaign: Campaign, count: int) -> Sequence[Host]:
-    """Return hosts that hold long work, once enough of them do."""
+    """Return hosts that hold long work, once enough of them do; none whose work was lost often before."""
     meadows = campaign.deployment.meadows
 
     async def busy() -> list[Host]:
-        return [host for host in meadows if await _held(campaign, host)]
+        held = [(host, [attempt for _, _, attempt in await _held(campaign, host)]) for host in meadows]
+        return [host for host, attempts in held if attempts and max(attempts) < _SPARED_FROM]
 
     async def enough() -> bool:
         return len(await busy()) >= count
