@@ -7,6 +7,8 @@ import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
+from operator import gt
 from pathlib import Path
 from random import Random
 
@@ -26,7 +28,7 @@ from .places import PLACES, Place
 from .storm import Storm
 
 END_WITHIN_S = 90.0
-"""How long after the last kill everything may take to end; what is open then is lost."""
+"""If no run ends for so long after the last kill, those that are open are lost. A backlog takes the time it takes."""
 
 LONG_JOBS = Shares(slow_s=(2.0, 6.0))
 """The slow ones outlive kills of their worker, under their runners."""
@@ -44,17 +46,19 @@ class Watched:
     ways: dict[str, Client]
 
     async def verdict(self, *, within_s: float = END_WITHIN_S) -> Verdict:
-        """Wait until every run has ended, but no longer than this; write down what the store has, and judge."""
+        """Wait until every run has ended, or none for so long; write down what the store has, and judge."""
+        left = len(self.traffic.sent)
         with suppress(TimeoutError):  # what is open by then is lost
-            await until(self._all_ended, despite=StoreUnavailable, within_s=within_s)
+            while left:
+                left = await until(self._open, partial(gt, left), despite=StoreUnavailable, within_s=within_s)
         for run in self.traffic.sent:
             await self._write_down(run)
         self.history.note("ended")
         return check(self.history.path)
 
-    async def _all_ended(self) -> bool:
+    async def _open(self) -> int:
         rows = await self.store.read(lambda tx: tx.runs.load(list(self.traffic.sent)))
-        return all(row.finished_at is not None for row in rows.values())
+        return sum(row.finished_at is None for row in rows.values())
 
     async def _write_down(self, run: RunId) -> None:
         row, tasks = await self.store.read(lambda tx: (tx.runs.load([run]).get(run), tx.tasks.of_run(run)))
