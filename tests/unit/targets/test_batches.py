@@ -13,7 +13,7 @@ from owner import virtual
 from warrener.ids import RunId, TaskRef
 from warrener.targets.batch.bad_nodes import BadNodes
 from warrener.targets.batch.budget import HALVED_S, Sparing
-from warrener.targets.batch.folders import Attempt, Kept
+from warrener.targets.batch.folders import Attempt, BatchFolders, Kept
 from warrener.targets.batch.queue import Queue
 from warrener.targets.batch.submitting import AS_USUAL, Present, Submitter
 from warrener.targets.batch.system import Answer, Batch, Question, Wait
@@ -171,6 +171,14 @@ async def test_a_whole_array_is_cancelled_by_one_request_and_before_parts_of_oth
     queue.ask_if_due()
     await asyncio.sleep(1)
     assert [argv for _, argv in reach.asked[1:]] == [("scancel", "8"), ("scancel", "7_[0-2,5]")]
+
+
+def test_only_a_batch_of_this_folder_counts_as_removed_and_none_while_the_folder_is_away(tmp_path: Path) -> None:
+    here = tmp_path / "batches"
+    waiting = {"kept": f"{here}/kept", "gone": f"{here}/gone", "other": "/another/site/other", "untold": ""}
+    assert not BatchFolders(here).removed(waiting)
+    (here / "kept").mkdir(parents=True)
+    assert BatchFolders(here).removed(waiting) == {"gone"}
 
 
 # ── nodes ────────────────────────────────────────────────────────────────────────────────────────────────────────

@@ -138,14 +138,14 @@ class BatchTarget:
 
     async def _heard(self, now_s: float) -> None:
         await self._cancel_stopped(now_s)
-        await self._cancel_strays()
+        await self._cancel_removed()
 
-    async def _cancel_strays(self) -> None:
+    async def _cancel_removed(self) -> None:
         """Cancel what waits of batches that are over: a late submission, or jobs whose ends a controller forgot."""
         waiting = self._queue.waiting()
-        strays = await asyncio.to_thread(self._folders.removed, waiting) if waiting else ()
-        if strays and not await self._is_fenced():
-            for batch in strays:
+        removed = await asyncio.to_thread(self._folders.removed, waiting) if waiting else ()
+        if removed and not await self._is_fenced():
+            for batch in removed:
                 await self._queue.cancel_batch(batch)
 
     async def _cancel_stopped(self, now_s: float) -> None:
