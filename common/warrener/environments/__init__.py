@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import TYPE_CHECKING
 
-from warrener.environment import Environment
-from warrener.environments.venv import Builder, VenvEnvironment
-from warrener.files.site import Site
+if TYPE_CHECKING:
+    from warrener.environment import Environment
+    from warrener.environments.venv import Builder
+    from warrener.files.site import Site
 
 
 def open_environments(
@@ -16,5 +18,7 @@ def open_environments(
 
     `environ` is the environment of the program: it names the sources of packages. `builder` forces uv or pip.
     """
+    from warrener.environments.venv import VenvEnvironment  # only here: every worker uses this package to clean up
+
     venv: Environment = VenvEnvironment(site.environments, environ=environ, builder=builder)
     return {venv.manager: venv}

@@ -26,13 +26,11 @@ from warrener.gossips.agent import agent_of
 from warrener.gossips.deployment import found_by
 from warrener.runtime.configuration import following_configuration
 from warrener.runtime.crash import arm_from_environment
+from warrener.runtime.garbage import collect_seldom
 from warrener.runtime.logs import configure_logs
 from warrener.settings import Settings
 
 EXIT_OK, EXIT_TRY_AGAIN, EXIT_REFUSED = 0, 1, 2
-
-_GARBAGE_AFTER = (10_000, 20, 20)
-"""By default Python looks for cycles after 700 new objects, several times a message, for a tenth of a worker's CPU."""
 
 _TIDY_EVERY_S = 180.0
 """How often a program also looks for old cycles: by the number of objects, an idle program would do it hours apart."""
@@ -73,7 +71,7 @@ def serve(
 ) -> int:
     """Run `main` until it ends or a signal stops it; return the exit code."""
     configure_logs(level)
-    gc.set_threshold(*_GARBAGE_AFTER)
+    collect_seldom()
     try:
         arm_from_environment()
     except WarrenerError as error:

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from random import SystemRandom
+from typing import TYPE_CHECKING
 
 from warrener.broker import Broker
 from warrener.gossip import Gossip
@@ -13,7 +14,9 @@ from warrener.runtime.health import Check, Health, health_socket, serve_health
 from warrener.runtime.serve import end_after
 from warrener.runtime.watchdog import Watchdog
 from warrener.settings import Settings
-from warrener.store import Store
+
+if TYPE_CHECKING:  # workers have no store, and start sooner without its modules
+    from warrener.store import Store
 
 
 @asynccontextmanager

@@ -7,10 +7,6 @@ from pathlib import Path
 
 from warrener.files.site import Site
 from warrener.transfer import Transfer
-from warrener.transfers.file import FileTransfer
-from warrener.transfers.http import HttpTransfer
-from warrener.transfers.roots import Roots
-from warrener.transfers.sftp.transfer import SftpTransfer
 
 
 def open_transfers(
@@ -28,6 +24,12 @@ def open_transfers(
     WARRENER_STAGE_SFTP, and `ssh_folder` has the SSH files of this worker. Raises InvalidSettings for a root that
     cannot be opened.
     """
+    # Loaded only here: the workers of jobs use this package, too, and start sooner without the clients of the network.
+    from warrener.transfers.file import FileTransfer
+    from warrener.transfers.http import HttpTransfer
+    from warrener.transfers.roots import Roots
+    from warrener.transfers.sftp.transfer import SftpTransfer
+
     transfers: tuple[Transfer, ...] = (
         FileTransfer(site, Roots.opened(roots, closed)),
         HttpTransfer(site, hosts),
