@@ -8,6 +8,7 @@ import shlex
 import subprocess
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -253,8 +254,8 @@ async def test_one_that_a_node_cannot_start_is_lost_and_takes_no_other_one_with_
         assert [end.exit_code for end in ends if isinstance(end, Ended)] == [0, 0]
         for one in started:
             await target.forget(one)
-        rows = await Here(slurm.env).ask(Slurm().look())
-        assert not [row for row in rows if row.phase != "ended"]
+        look = partial(Here(slurm.env).ask, Slurm().look())
+        await until(look, lambda rows: all(row.phase == "ended" for row in rows))  # a job completes after its report
 
 
 async def test_one_that_yields_its_node_to_an_urgent_job_is_lost(job, tmp_path) -> None:
