@@ -195,16 +195,19 @@ def advice(run: RunDetail) -> list[str]:
     """Say what to type next, if a task failed or none moves."""
     failed = [task for task in run.tasks if task.state is State.FAILED]
     if failed:
-        name = quote(failed[0].name)
-        has_lost = run.state in (RunState.FAILED, RunState.CANCELLED)  # only such a run can be retried
-        return [
-            "",
-            _where_to_look(run, failed),
-            f"Another go:      warrener {f'retry {run.id}' if has_lost else f'rerun {run.id} --from {name}'}",
-        ]
+        return ["", _where_to_look(run, failed), *_another_go(run, failed[0])]
     if run.state in FINAL or any(task.state in (State.RUNNING, State.SUCCEEDED) for task in run.tasks):
         return []
     return ["", f"What it waits for: warrener why {run.id}"]
+
+
+def _another_go(run: RunDetail, failed: TaskView) -> list[str]:
+    """Name the command that the run's state allows; none if it has succeeded all the same."""
+    if run.state == RunState.SUCCEEDED:
+        return []
+    has_lost = run.state in (RunState.FAILED, RunState.CANCELLED)  # only such a run can be retried
+    command = f"retry {run.id}" if has_lost else f"rerun {run.id} --from {quote(failed.name)}"
+    return [f"Another go:      warrener {command}"]
 
 
 def _where_to_look(run: RunDetail, failed: Sequence[TaskView]) -> str:

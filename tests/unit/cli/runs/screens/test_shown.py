@@ -37,7 +37,7 @@ def test_what_went_wrong_stands_below_the_table_where_it_has_no_room_beside(
 
 @pytest.mark.parametrize(
     ("state", "says"),
-    [("failed", "warrener retry 01h8xk2m01h8xk2m\n"), ("succeeded", "rerun 01h8xk2m01h8xk2m --from 'plot[1]'\n")],
+    [("failed", "warrener retry 01h8xk2m01h8xk2m\n"), ("running", "rerun 01h8xk2m01h8xk2m --from 'plot[1]'\n")],
 )
 def test_the_way_to_another_go_is_one_that_the_run_allows(
     state: str, says: str, capsys: pytest.CaptureFixture[str]
@@ -45,6 +45,11 @@ def test_the_way_to_another_go_is_one_that_the_run_allows(
     task = TASK.model_copy(update={"name": "plot[1]"})
     show_run(RUN.model_copy(update={"state": state, "tasks": [task]}))
     assert says in capsys.readouterr().out
+
+
+def test_a_run_that_has_made_up_for_a_failure_needs_no_other_go(capsys: pytest.CaptureFixture[str]) -> None:
+    show_run(RUN.model_copy(update={"state": "succeeded"}))
+    assert capsys.readouterr().out.endswith("What it printed: warrener logs 01h8xk2m01h8xk2m plot\n")
 
 
 @pytest.mark.parametrize(
