@@ -15,33 +15,34 @@ PROGRAMS = ("warrener_services.scheduler", "warrener_services.gateway", "warrene
 NEEDLESS = ("alembic", "pydantic_settings", "sqlalchemy.orm", "typer")
 
 
+def printed_by(code: str) -> str:
+    """Return what code prints in a Python of its own, which has loaded nothing yet."""
+    return subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.strip()
+
+
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_a_program_starts_without_what_it_does_not_need(program: str) -> None:
     look = f"import sys, {program}.__main__; print([name for name in {NEEDLESS} if name in sys.modules])"
-    loaded = subprocess.run([sys.executable, "-c", look], capture_output=True, text=True, check=True)
-    assert loaded.stdout.strip() == "[]"
+    assert printed_by(look) == "[]"
 
 
 @pytest.mark.parametrize("worker", ["warrener_services.job_submission.__main__", "warrener.worker.program"])
 def test_a_worker_of_jobs_or_calls_loads_nothing_that_only_other_programs_need(worker: str) -> None:
     others = ("warrener.store", "warrener.environments.venv", "httpx")
     look = f"import sys, {worker}; print([name for name in {others} if name in sys.modules])"
-    loaded = subprocess.run([sys.executable, "-c", look], capture_output=True, text=True, check=True)
-    assert loaded.stdout.strip() == "[]"
+    assert printed_by(look) == "[]"
 
 
 def test_programs_look_for_cycles_seldom_before_they_load_their_modules() -> None:
     look = "import gc, sys, warrener_services; print(gc.get_threshold()[0], 'pydantic' in sys.modules)"
-    loaded = subprocess.run([sys.executable, "-c", look], capture_output=True, text=True, check=True)
-    assert loaded.stdout.strip() == f"{GARBAGE_AFTER[0]} False"
+    assert printed_by(look) == f"{GARBAGE_AFTER[0]} False"
 
 
 def test_a_client_loads_no_messages_but_those_that_it_shows() -> None:
     look = (
         "import sys, warrener.client.blocking; print(*(name for name in sys.modules if 'warrener.messages.' in name))"
     )
-    loaded = subprocess.run([sys.executable, "-c", look], capture_output=True, text=True, check=True)
-    assert set(loaded.stdout.split()) == {
+    assert set(printed_by(look).split()) == {
         f"warrener.messages.{name}" for name in ("wire", "heartbeats", "run_ends", "usage")
     }
 
