@@ -124,8 +124,10 @@ class Fleet:
         return len(self) < self.most
 
     def _put(self, worker: KnownWorker, known: KnownWorker | None) -> None:
-        if known is not None and known.lanes != worker.lanes:
-            self._drop(worker.name)
+        if known is not None:
+            worker.earlier_seen_at = known.earlier_seen_at if known.boot == worker.boot else known.seen_at
+            if known.lanes != worker.lanes:
+                self._drop(worker.name)
         self._workers[worker.name] = worker
         self._left_at.pop(worker.name, None)
         for lane in worker.lanes:

@@ -8,6 +8,7 @@ from datetime import datetime
 from warrener.ids import BootId, WorkerName
 from warrener.kinds import Kind
 from warrener.lanes import Lane
+from warrener.messages.heartbeats import HEARD_FOR
 from warrener.messages.orders import Limit
 
 NONE = Limit()
@@ -39,3 +40,9 @@ class KnownWorker:
     outlives: bool = False
     folder: str = ""
     """The id of its site's folder."""
+    earlier_seen_at: datetime | None = None
+    """When its life before this one was last heard; None if this scheduler has heard no other."""
+
+    def last_heard(self, boot: str) -> datetime:
+        """Return when a life of this worker was last heard; of an unknown life, the earliest moment that is likely."""
+        return self.seen_at if boot == self.boot else self.earlier_seen_at or self.seen_at - HEARD_FOR

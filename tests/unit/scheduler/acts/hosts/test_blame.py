@@ -11,6 +11,8 @@ from rig import Hand, Rig, at_once, job, jobber
 from warrener.errors import Cause
 from warrener.ids import RunId
 from warrener.kinds import Kind
+from warrener.messages.heartbeats import EndedLife
+from warrener.messages.orders import Grant
 from warrener.messages.reports import Outcome
 from warrener.rules.fleet.penalties import FIRST, strike
 from warrener.store import Changes
@@ -90,6 +92,43 @@ def test_a_host_that_dies_with_three_workers_gets_one_strike(rig: Rig, witness: 
         rig.start(hand)
     rig.outlive(witness)
     assert [(one.host, one.strikes) for one in rig.do(lambda tx: tx.restraints.penalties())] == [("meadow", 1)]
+
+
+def come_back(rig: Rig, name: str, boot: str, ended: str, held: Grant) -> None:
+    """Let a worker of the host `meadow` begin a new life, and tell of the attempt that its earlier one held."""
+    hand = rig.hands[name] = jobber(name, boot=boot)
+    hand.host = "meadow"
+    rig.now += timedelta(seconds=0.05)
+    life = EndedLife(boot=ended, run=held.run, n=held.n, attempt=held.attempt, token=held.token)
+    rig.deliver(hand.beat(ended=[life]))
+
+
+@pytest.mark.parametrize("with_its_scheduler", [False, True])
+def test_a_host_that_is_back_at_once_with_three_workers_gets_one_strike(rig: Rig, with_its_scheduler: bool) -> None:
+    held = {}
+    for name in "abc":
+        hand = jobber(name, boot=f"b{name}")
+        hand.host = "meadow"
+        rig.hire(hand)
+        held[name] = rig.start(hand)[1]
+    rig.wait(seconds=15)
+    if with_its_scheduler:
+        rig.crash()
+    for name, grant in held.items():
+        come_back(rig, name, f"c{name}", f"b{name}", grant)
+    assert [(one.host, one.strikes) for one in rig.do(lambda tx: tx.restraints.penalties())] == [("meadow", 1)]
+
+
+def test_a_worker_that_comes_back_gets_its_host_a_strike_beside_an_earlier_one(rig: Rig) -> None:
+    hand = jobber("w")
+    hand.host = "meadow"
+    rig.hire(hand)
+    _, grant = rig.start(hand)
+    earlier = strike(None, "meadow", "its disk is full", rig.now - timedelta(seconds=1))
+    at_once(rig.store.apply(lambda _: (None, Changes(penalties=[earlier]))))
+    rig.wait(seconds=15)
+    come_back(rig, "w", "b2", "b1", grant)
+    assert [penalty.strikes for penalty in rig.do(lambda tx: tx.restraints.penalties())] == [2]
 
 
 def stage_at(rig: Rig, hand: Hand, outcome: Outcome, *, workflow: str, **more: Any) -> None:
