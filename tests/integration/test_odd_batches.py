@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import shlex
+import shutil
 import subprocess
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -112,6 +113,25 @@ async def test_what_waits_of_a_batch_that_is_over_is_cancelled_by_its_own_site_a
     target = again()
     assert (await end_of(target, await start(target, job("true")))).exit_code == 0
     assert await until(held, lambda names: len(names) < 2) == {"wr000000000002"}
+
+
+@pytest.mark.parametrize("by_a_new_life", [False, True])
+async def test_a_batch_that_loses_its_folder_fails_no_attempt(again, job, slurm, tmp_path, by_a_new_life: bool) -> None:
+    asked: list[str] = []
+    reach = Meddled(slurm.env, lambda question: asked.append(question.argv[0]))
+    target = again(patience=QUICK._replace(gather=2.0), options=["--exclusive"], reach=reach)  # the second one waits
+    started = await asyncio.gather(*(start(target, job(*shell(GOES)), ref=ref) for ref in refs(2)))
+    await until((tmp_path / "run" / "count").exists)
+    (batch,) = batches(tmp_path)
+    shutil.rmtree(batch)
+    if by_a_new_life:
+        target = again(reach=reach)
+        started = [await start(target, job(*shell(GOES)), ref=ref) for ref in refs(2)]
+    asked.clear()
+    await until(lambda: target.look(started, 0), lambda _: asked.count("squeue") >= 3)
+    (tmp_path / "run" / "go").touch()
+    ends = [await end_of(target, one) for one in started]
+    assert [end.exit_code for end in ends if isinstance(end, Ended)] == ([0, 0] if by_a_new_life else [0])
 
 
 async def test_a_second_copy_that_has_ended_ends_no_attempt(again, job, tmp_path) -> None:

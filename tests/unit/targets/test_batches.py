@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Any
@@ -175,10 +176,20 @@ async def test_a_whole_array_is_cancelled_by_one_request_and_before_parts_of_oth
 
 def test_only_a_batch_of_this_folder_counts_as_removed_and_none_while_the_folder_is_away(tmp_path: Path) -> None:
     here = tmp_path / "batches"
-    waiting = {"kept": f"{here}/kept", "gone": f"{here}/gone", "other": "/another/site/other", "untold": ""}
+    kept, gone, other, untold = (f"wr{number:012}" for number in range(4))
+    waiting = {kept: f"{here}/{kept}", gone: f"{here}/{gone}", other: f"/another/site/{other}", untold: ""}
+    waiting["/home/ada/plots"] = "/home/ada/plots"  # an array of a person, which is named after its folder
     assert not BatchFolders(here).removed(waiting)
-    (here / "kept").mkdir(parents=True)
-    assert BatchFolders(here).removed(waiting) == {"gone"}
+    (here / kept).mkdir(parents=True)
+    assert BatchFolders(here).removed(waiting) == {gone}
+
+
+def test_a_batch_counts_as_removed_though_a_file_of_it_stays(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    name = "wr000000000001"
+    (tmp_path / name).mkdir()
+    monkeypatch.setattr(shutil, "rmtree", lambda *_, **__: None)  # NFS keeps a file while a node has it open
+    BatchFolders(tmp_path).remove(name)
+    assert BatchFolders(tmp_path).removed({name: f"{tmp_path}/{name}"}) == {name}
 
 
 # ── nodes ────────────────────────────────────────────────────────────────────────────────────────────────────────

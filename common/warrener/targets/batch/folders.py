@@ -93,7 +93,9 @@ class BatchFolders:
 
     def removed(self, folders: Mapping[str, str]) -> Collection[str]:
         """Of some batches with their folders, return those that were here and are gone; none if that is unknown."""
-        ours = {name for name, folder in folders.items() if folder == str(self._folder / name)}
+        ours = {
+            name for name, folder in folders.items() if _NAME.fullmatch(name) and folder == str(self._folder / name)
+        }
         try:
             return ours.difference(os.listdir(self._folder))  # noqa: PTH208 - names only
         except OSError:
@@ -108,7 +110,11 @@ class BatchFolders:
             log.warning("the number of a batch cannot be kept", batch=name, error=str(error))
 
     def remove(self, name: str) -> None:
-        shutil.rmtree(self._folder / name, ignore_errors=True)
+        """Remove a batch. It loses its name first, as NFS keeps a file while a node has it open."""
+        folder = self._folder / name
+        with contextlib.suppress(OSError):
+            folder = folder.rename(self._folder / f".gone-{name}")
+        shutil.rmtree(folder, ignore_errors=True)
 
     def said(self, name: str) -> str:
         """Return the last lines of a batch's log."""

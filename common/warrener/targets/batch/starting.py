@@ -102,6 +102,10 @@ class BatchStarter:
         """Return the places of an attempt in batches, those of earlier lives included."""
         return self._members.get(ref.file_name, ())
 
+    def is_open(self, batch: str) -> bool:
+        """Tell whether a batch has an attempt that is not forgotten."""
+        return bool(self._attempts_of.get(batch))
+
     async def forget(self, ref: AttemptRef) -> Sequence[str]:
         """Forget an attempt, whose files are gone; return the batches of which nothing is left."""
         over = []

@@ -141,12 +141,14 @@ class BatchTarget:
         await self._cancel_removed()
 
     async def _cancel_removed(self) -> None:
-        """Cancel what waits of batches that are over: a late submission, or jobs whose ends a controller forgot."""
-        waiting = self._queue.waiting()
+        """Cancel what waits of batches that are over: a late submission, or jobs whose ends a controller forgot.
+
+        Somebody else may have removed the folder, so a member that runs is left alone.
+        """
+        waiting = {batch: folder for batch, folder in self._queue.waiting().items() if not self._starter.is_open(batch)}
         removed = await asyncio.to_thread(self._folders.removed, waiting) if waiting else ()
         if removed and not await self._is_fenced():
-            for batch in removed:
-                await self._queue.cancel_batch(batch)
+            await self._queue.cancel([row for batch in removed for row in pending(self._queue.rows_of_batch(batch))])
 
     async def _cancel_stopped(self, now_s: float) -> None:
         """Cancel the jobs of attempts that are to end: those that wait, and those whose runners do not heed it."""
