@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import json
 from datetime import UTC, datetime
 from pathlib import Path
@@ -82,3 +83,11 @@ def test_a_rescue_file_is_read_as_it_was_written(tmp_path: Path, output: object)
     file = tmp_path / "done"
     file.write_text(json.dumps({"output": output}, indent=1, ensure_ascii=False), encoding="utf-8")
     assert read_mapping(str(file), is_json=True) == {"output": output}
+
+
+def test_stdin_is_read_as_a_file_is(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b'\xef\xbb\xbf{"a": "\\ud83d\\ude00"}'), "utf-8"))
+    assert read_mapping("-", is_json=True) == {"a": "\N{GRINNING FACE}"}
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"workflow: \xff"), "utf-8"))
+    with pytest.raises(InvalidWorkflow, match=r"stdin: is no text in UTF-8 \(byte 10\)"):
+        read_definition("-")

@@ -42,6 +42,11 @@ def test_cells_are_read_by_the_type_of_their_parameter(tmp_path: Path) -> None:
     ]
 
 
+def test_files_with_byte_order_marks_may_be_joined(tmp_path: Path) -> None:
+    found = rows(tmp_path / "rows.jsonl", '\ufeff{"n": 1}\n\ufeff\n\ufeff{"n": 2}\n')
+    assert found == [ParamRow(1, {"n": 1}), ParamRow(3, {"n": 2})]
+
+
 def test_lines_of_json_have_their_types(tmp_path: Path) -> None:
     found = rows(tmp_path / "rows.jsonl", '{"n": 7}\n\n[1]\n{"n": \n{"day": "x"}')
     assert [(row.line, row.params, len(row.problems)) for row in found] == [

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import sys
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from warrener.errors import InvalidWorkflow, Refused
+from warrener.errors import Refused
 from warrener.workflows.imports.wfformat import Execution, read_execution, replay
+from warrener.workflows.reading.yaml import file_text
+from warrener_services.cli.runs.arguments import stdin_text
 
 if TYPE_CHECKING:
     from warrener.values.json_text import Json
@@ -48,11 +49,5 @@ def read_execution_file(file: str, time_scale: float, *, real: bool, name: str |
 
 def _read(file: str) -> Execution:
     if file == "-":
-        return read_execution(sys.stdin.read(), "stdin")
-    try:
-        text = Path(file).read_text(encoding="utf-8-sig")
-    except OSError as error:
-        raise InvalidWorkflow([f"{file}: cannot be read: {error.strerror}"]) from error
-    except UnicodeDecodeError as error:
-        raise InvalidWorkflow([f"{file}: is no text in UTF-8 (byte {error.start})"]) from error
-    return read_execution(text, file)
+        return read_execution(stdin_text(), "stdin")
+    return read_execution(file_text(Path(file), file), file)

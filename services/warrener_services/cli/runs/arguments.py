@@ -25,11 +25,19 @@ MAX_FILE_BYTES = 1024 * 1024
 def read_definition(file: str, check: Callable[[Definition], Iterable[Problem]] = lambda _: ()) -> Definition:
     """Read a workflow from a file, or from stdin for `-`; `check` may find further problems."""
     if file == "-":
-        return read_workflow(sys.stdin.read(), "stdin", check)
+        return read_workflow(stdin_text(), "stdin", check)
     path = Path(file)
     if path.is_dir():
         raise InvalidWorkflow([f"{file}: is a folder; give the file of a workflow"])
     return read_workflow(path, check=check)
+
+
+def stdin_text() -> str:
+    """Read stdin as a file is read, without a byte order mark; raises InvalidWorkflow."""
+    try:
+        return sys.stdin.buffer.read().decode("utf-8-sig")
+    except UnicodeDecodeError as error:
+        raise InvalidWorkflow([f"stdin: is no text in UTF-8 (byte {error.start})"]) from error
 
 
 def read_moment(text: str) -> datetime:
@@ -84,7 +92,7 @@ def read_mapping(file: str, named: str | None = None, *, is_json: bool = False) 
     """
     named = named or file
     try:
-        text = sys.stdin.read() if file == "-" else Path(file).read_text(encoding="utf-8-sig")
+        text = stdin_text() if file == "-" else Path(file).read_text(encoding="utf-8-sig")
     except (OSError, UnicodeDecodeError) as error:
         reason = error.strerror if isinstance(error, OSError) else "it is no text in UTF-8"
         raise Refused(f"{named}: cannot be read: {reason}") from error

@@ -52,7 +52,7 @@ def _lines(text: TextIO, file: Path) -> Iterator[str]:
         number += 1
         if len(line) > MAX_LINE:
             raise InvalidWorkflow([f"{file}:{number}: the line is longer than {MAX_LINE:,} characters"])
-        yield line
+        yield line.removeprefix("\ufeff")  # files that were joined have a byte order mark each
 
 
 # ── lines of JSON ───────────────────────────────────────────────────────────────────────────────────────────────
