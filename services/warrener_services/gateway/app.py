@@ -25,7 +25,6 @@ from warrener.client.views.runs import Submission
 from warrener.errors import Conflict, InvalidWorkflow, NotFound, Overloaded, Refused, Unavailable, WarrenerError
 
 from .accepting import accept
-from .callers import HOLDER
 from .door.guard import App, Guard, Receive, Scope, Send
 from .door.refusals import Refusals
 from .door.tokens import Tokens
@@ -144,7 +143,7 @@ class _Submissions:
         body = (await receive()).get("body", b"")
         answer: Response
         try:
-            submitted = await accept(self._gateway, HOLDER, body)
+            submitted = await accept(self._gateway, await caller_of(Request(scope)), body)
         except Exception as error:  # noqa: BLE001 - as the app does
             answer = refusal(error, scope["path"])
         else:
