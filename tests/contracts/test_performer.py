@@ -53,8 +53,8 @@ class Place:
     ends: Callable[[], object] = lambda: None
     printed: list[str] = field(default_factory=list)
 
-    def assignment(self, body: Section) -> Assignment:
-        order = Owner().make(kind=self.again().kind, body=body)
+    def assignment(self, body: Section, **more: Any) -> Assignment:
+        order = Owner().make(kind=self.again().kind, body=body, **more)
         log = lambda _stream, text, _missing=0: self.printed.append(text)  # noqa: E731
         return Assignment(order, self.site, "0" * 32, BootId("b"), None, log)
 
@@ -219,6 +219,14 @@ def test_work_that_is_done_has_an_output_also_when_it_is_done_again(place: Place
             assert await place.again().perform(assignment) is not None
 
     place.play(scenario())
+
+
+@pytest.mark.parametrize("place", ["jobs", "staging"], indirect=True)
+def test_the_work_of_another_project_is_in_that_projects_folder(place: Place) -> None:
+    assignment = place.assignment(place.well, project="physics")
+    place.play(place.again().perform(assignment))
+    runs = place.site.root / "runs"
+    assert [*runs.glob("*"), *runs.glob("*/*")] == [runs / "physics", runs / "physics" / assignment.order.run]
 
 
 def test_work_that_fails_is_a_failure_of_the_task(place: Place) -> None:

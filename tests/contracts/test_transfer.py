@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import os
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -19,6 +19,7 @@ from warrener.files.site import Site
 from warrener.ids import RunId
 from warrener.transfer import Folders, Source, Transfer
 from warrener.transfers import open_transfers
+from warrener.transfers.local import RunFiles
 from warrener.workflows.sections import SCHEMES
 from webserver import Page, WebServer
 
@@ -103,12 +104,18 @@ def transfer_of(scheme: str, server: Server, site: Site) -> Transfer:
     return open_transfers(site, **server.allowed)[scheme]
 
 
-@pytest.fixture(params=SCHEMES)
-async def place(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Place]:
-    scheme, site = request.param, Site("here", tmp_path / "site")
-    with SERVERS[scheme](tmp_path) as server:
+@asynccontextmanager
+async def place_of(scheme: str, folder: Path) -> AsyncIterator[Place]:
+    site = Site("here", folder / "site")
+    with SERVERS[scheme](folder) as server:
         async with transfer_of(scheme, server, site) as transfer:
             yield Place(scheme, server, transfer, site.run_folder(RUN))
+
+
+@pytest.fixture(params=SCHEMES)
+async def place(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Place]:
+    async with place_of(request.param, tmp_path) as made:
+        yield made
 
 
 def test_workflows_may_name_the_schemes_that_have_a_transfer_and_no_others(tmp_path: Path) -> None:
@@ -221,7 +228,7 @@ async def test_a_file_is_delivered_whole_or_refused_as_workflows_are_told(place:
 # ── sources and folders ─────────────────────────────────────────────────────────────────────────────────
 
 
-async def read(transfer: Transfer, url: str, begin: int = 0) -> bytes:
+async def read(transfer: Transfer | Folders, url: str, begin: int = 0) -> bytes:
     async with transfer.opened(url) as source:
         skipped = begin if source.seeks else 0
         return b"".join([piece async for piece in source.read(skipped)])[begin - skipped :]
@@ -232,11 +239,20 @@ async def test_an_open_file_is_read_from_any_byte_on(place: Place, begin: int) -
     assert await read(place.transfer, place.holds("data", DATA), begin) == DATA[begin:]
 
 
-@pytest.fixture
-def folders(place: Place) -> Folders:
-    if not isinstance(place.transfer, Folders):
-        pytest.skip(f"{place.scheme} has single files only")
-    return place.transfer
+Url = Callable[[str], str]
+
+
+@pytest.fixture(params=[*SCHEMES, "the run's own"])
+async def with_folders(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[tuple[Folders, Url]]:
+    """An implementation of `Folders`, and the way from a name to its place there."""
+    if request.param not in SCHEMES:
+        (tmp_path / RUN).mkdir()
+        yield RunFiles(tmp_path, tmp_path / RUN), str
+        return
+    async with place_of(request.param, tmp_path) as place:
+        if not isinstance(place.transfer, Folders):
+            pytest.skip(f"{place.scheme} has single files only")
+        yield place.transfer, place.url
 
 
 def source_of(data: bytes, sha256: str | None = None) -> Source:
@@ -246,24 +262,27 @@ def source_of(data: bytes, sha256: str | None = None) -> Source:
     return Source("data", pieces, len(data), changed_s=1_700_000_000, sha256=sha256)
 
 
-async def test_a_folder_lists_its_files_with_their_sizes_and_checksums(place: Place, folders: Folders) -> None:
+async def test_a_folder_lists_its_files_with_their_sizes_and_checksums(with_folders: tuple[Folders, Url]) -> None:
+    folders, url = with_folders
     for name, data in {"a.bin": DATA, "deep/b.txt": b"b"}.items():
-        await folders.store(source_of(data), place.url(f"set/{name}"))
-    listed = await folders.manifest(place.url("set/"))
+        await folders.store(source_of(data), url(f"set/{name}"))
+    listed = await folders.manifest(url("set/"))
     assert {file.path: file.size_bytes for file in listed.files} == {"a.bin": len(DATA), "deep/b.txt": 1}
-    assert [file.path for file in (await folders.manifest(place.url("set/*.bin"))).files] == ["a.bin"]
+    assert [file.path for file in (await folders.manifest(url("set/*.bin"))).files] == ["a.bin"]
     assert list(await folders.sums(listed.folder, ["missing", "a.bin"])) == [None, DIGEST]
 
 
-async def test_a_file_with_another_checksum_is_not_stored(place: Place, folders: Folders) -> None:
-    url = place.holds("data", b"old")
+async def test_a_file_with_another_checksum_is_not_stored(with_folders: tuple[Folders, Url]) -> None:
+    folders, url = with_folders
+    await folders.store(source_of(b"old"), url("data"))
     with pytest.raises(TaskFailed):
-        await folders.store(source_of(b"other", DIGEST), url)
-    assert await read(place.transfer, url) == b"old"
+        await folders.store(source_of(b"other", DIGEST), url("data"))
+    assert await read(folders, url("data")) == b"old"
 
 
-async def test_a_hidden_folder_takes_its_name_and_joins_the_files_there(place: Place, folders: Folders) -> None:
-    hidden, folder = place.url(".coming/"), place.url("set/")
+async def test_a_hidden_folder_takes_its_name_and_joins_the_files_there(with_folders: tuple[Folders, Url]) -> None:
+    folders, url = with_folders
+    hidden, folder = url(".coming/"), url("set/")
     assert not await folders.has(folder)
     for name in ("first", "second"):
         arrived = await folders.store(source_of(DATA), hidden + name, hidden=True)
@@ -273,6 +292,7 @@ async def test_a_hidden_folder_takes_its_name_and_joins_the_files_there(place: P
     assert sorted(file.path for file in (await folders.manifest(folder)).files) == ["first", "second"]
 
 
-async def test_a_folder_that_is_not_there_yet_has_the_room_of_its_disk(place: Place, folders: Folders) -> None:
-    free = await folders.free_bytes(place.url("not/there/"))
+async def test_a_folder_that_is_not_there_yet_has_the_room_of_its_disk(with_folders: tuple[Folders, Url]) -> None:
+    folders, url = with_folders
+    free = await folders.free_bytes(url("not/there/"))
     assert free is None or free > len(DATA)

@@ -160,6 +160,7 @@ async def test_successors_and_outputs(store: Store) -> None:
     assert edges == {(0, 2): None, (0, 3): None, (1, 2): "failed"}
     assert set(await store.read(lambda tx: tx.tasks.needs_of_run(RUN))) == {(*edge, edges[edge]) for edge in edges}
     assert set(await store.read(lambda tx: tx.tasks.needs_of(rows[2].ref))) == {(0, None), (1, "failed")}
+    assert list(await store.read(lambda tx: tx.tasks.names_needed(rows[2].ref))) == [rows[0].name, rows[1].name]
     assert await store.read(lambda tx: tx.tasks.successors([])) == []
 
 
