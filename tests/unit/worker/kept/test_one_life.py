@@ -11,6 +11,7 @@ from pathlib import Path
 
 from structlog.testing import capture_logs
 
+from waiting import until
 from warrener.worker.kept.one_life import one_life
 
 
@@ -25,7 +26,7 @@ async def test_the_second_life_begins_when_the_first_has_ended(tmp_path: Path) -
         async with asyncio.TaskGroup() as tasks:
             async with one_life(tmp_path / "w", "w"):
                 tasks.create_task(second())
-                await asyncio.sleep(0.5)  # longer than it looks again, twice
+                await until(lambda: logs)
                 assert not begun.is_set()
             await asyncio.wait_for(begun.wait(), 5)
     (said,) = logs
@@ -57,8 +58,7 @@ async def test_a_process_that_is_no_worker_and_has_the_lock_is_named(tmp_path: P
         holder.stdout.readline()
         async with asyncio.timeout(30), asyncio.TaskGroup() as tasks:
             waiting = tasks.create_task(_live(tmp_path / "w"))
-            while not logs:
-                await asyncio.sleep(0.01)
+            await until(lambda: logs)
             assert not waiting.done()
             holder.stdin.close()
     (said,) = logs
