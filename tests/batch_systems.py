@@ -13,12 +13,12 @@ import pytest
 
 from trials.servers.slurm import SlurmServer
 from warrener.targets.batch.reach import Here, Reach
-from warrener.targets.batch.submitting import Patience
+from warrener.targets.batch.submitting import BatchPatience
 from warrener.targets.batch.systems.slurm import Slurm
 from warrener.targets.batch.target import BatchTarget
 from warrener.targets.keepers import KeeperFolder
 
-QUICK = Patience(
+QUICK = BatchPatience(
     gather=0.05, look=0.05, ask=0.5, ask_soon=0.2, settle=1.5, doubt=0.5, again=0.5, never=2.0, looks_a_minute=1000,
     acts_a_second=50,
 )  # fmt: skip
@@ -43,7 +43,7 @@ def shared_slurm() -> SlurmServer:
 
 
 def batch_target(
-    folder: Path, env: Mapping[str, str], patience: Patience = QUICK, *, options: Sequence[str] = (),
+    folder: Path, env: Mapping[str, str], patience: BatchPatience = QUICK, *, options: Sequence[str] = (),
     reach: Reach | None = None, keeper: KeeperFolder | None = None,
 ) -> BatchTarget:  # fmt: skip
     """Make a target as each life of its worker does."""

@@ -18,7 +18,7 @@ from warrener.files.regular import sync_disk
 from warrener.files.threads import held, in_thread
 from warrener.transfer import Manifest, Source, Transferred
 from warrener.transfers.arrival import PIECE_BYTES, failure, receive
-from warrener.transfers.manifests import Kind, Seen, folder_of, joined, listed
+from warrener.transfers.manifests import FolderEntry, Kind, folder_of, joined, listed
 from warrener.transfers.paths import Beneath, below, open_folder, open_source
 
 _KINDS: Final[Mapping[int, Kind]] = {stat.S_IFREG: "file", stat.S_IFDIR: "folder", stat.S_IFLNK: "link"}
@@ -66,7 +66,7 @@ class LocalFiles(Protocol):
         except OSError as error:
             raise failure(error, hidden, to) from error
 
-    async def _look(self, folder: str, path: str, most: int) -> Sequence[Seen]:
+    async def _look(self, folder: str, path: str, most: int) -> Sequence[FolderEntry]:
         return await in_thread(_seen, self.find(joined(folder, path + _IN_IT)), most)
 
 
@@ -116,14 +116,14 @@ def _below(folder: Beneath, path: str) -> Beneath:
     return Beneath(folder.root, (*folder.names[:-1], *path.split("/")))
 
 
-def _seen(folder: Beneath, most: int) -> list[Seen]:
+def _seen(folder: Beneath, most: int) -> list[FolderEntry]:
     with open_folder(folder) as descriptor, os.scandir(descriptor) as entries:
         return [_described(entry) for entry in islice(entries, most)]
 
 
-def _described(entry: os.DirEntry[str]) -> Seen:
+def _described(entry: os.DirEntry[str]) -> FolderEntry:
     about = entry.stat(follow_symlinks=False)
-    return Seen(entry.name, _KINDS.get(stat.S_IFMT(about.st_mode), "other"), about.st_size, int(about.st_mtime))
+    return FolderEntry(entry.name, _KINDS.get(stat.S_IFMT(about.st_mode), "other"), about.st_size, int(about.st_mtime))
 
 
 def sum_of(file: Beneath) -> str | None:

@@ -42,7 +42,7 @@ _Name = tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class FolderEntry:
     """A name in a folder, as its host describes it."""
 
     name: str
@@ -51,7 +51,7 @@ class Seen:
     changed_s: int
 
 
-Look = Callable[[str, int], Awaitable[Sequence[Seen]]]
+Look = Callable[[str, int], Awaitable[Sequence[FolderEntry]]]
 """Lists the folder at a path ("" or "a/b/"), up to so many names."""
 
 
@@ -116,7 +116,7 @@ def _fits(name: str, wanted: _Name) -> bool:
     return len(name) - len(others[-1]) >= at and name.endswith(others[-1])
 
 
-def _check(seen: Seen, folder: str, place: str) -> None:
+def _check(seen: FolderEntry, folder: str, place: str) -> None:
     """Refuse a name that leads elsewhere, or that no output and no log could tell."""
     shown = ascii(f"{folder}{seen.name}"[:_SHOWN])
     if seen.name in ("", ".", "..") or "/" in seen.name:

@@ -34,7 +34,7 @@ _LONGER = 10
 log = structlog.get_logger("warrener.worker")
 
 
-class Said(Part):
+class KeepersWords(Part):
     """The words of a keeper. `count` changes with each of them, `token` is the number that it has taken."""
 
     token: int = 0
@@ -50,7 +50,7 @@ class Said(Part):
     """The proofs of its life, and of those before it that schedulers may not have heard of."""
 
     @classmethod
-    def read(cls, text: str) -> Said:
+    def read(cls, text: str) -> KeepersWords:
         """Read words; those that something has spoilt are nobody's."""
         try:
             return cls.model_validate_json(text)
@@ -70,7 +70,7 @@ class Keeper:
 
     def __init__(self, place: KeepersPlace, clock: Clock, *, name: str, host: str, lease_s: float) -> None:
         self._place, self._clock, self._name = place, clock, name
-        self._said = Said(host=host, lease_s=lease_s, process=tuple(this_process()), pids=_pids())
+        self._said = KeepersWords(host=host, lease_s=lease_s, process=tuple(this_process()), pids=_pids())
         self._told_s = float("-inf")
         self._turn = asyncio.Lock()
         self._beside: Sequence[str] = ()
@@ -113,7 +113,7 @@ class Keeper:
         while True:
             try:
                 words = await self._place.hear(self._said.host)
-                said = Said.read(words.said)
+                said = KeepersWords.read(words.said)
                 lease_s = min(said.lease_s, _LONGER * self._said.lease_s)
                 is_gone = not words.token or (said.token == words.token and said.is_gone)
                 silence = silence.after((words.token, words.said))

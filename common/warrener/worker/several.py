@@ -18,7 +18,7 @@ from warrener.broker import Broker, Delivery
 from warrener.errors import InvalidSettings
 from warrener.messages.hints import DEMAND_BELIEVED_S, Demand
 from warrener.messages.topology import control
-from warrener.rules.fleet.slot_shifts import Bounds, Want, divide, first_division, wrong_bounds
+from warrener.rules.fleet.slot_shifts import SlotBounds, Want, divide, first_division, wrong_bounds
 from warrener.runtime.listening import listen, read
 from warrener.worker.service import WorkerService
 
@@ -35,7 +35,7 @@ class Several:
 
     def __init__(
         self,
-        lanes: Mapping[str, Bounds],
+        lanes: Mapping[str, SlotBounds],
         budget: int,
         *,
         settle: timedelta = SETTLE,

@@ -28,7 +28,7 @@ from .accepting import accept
 from .door.guard import App, Guard, Receive, Scope, Send
 from .door.refusals import Refusals
 from .door.tokens import Tokens
-from .door.unreadable import Unreadable, unreadable
+from .door.unreadable import UnreadableRequest, unreadable
 from .gateway import Gateway
 from .routes import (
     alerts,
@@ -160,7 +160,7 @@ def refusal(error: Exception, path: str) -> JSONResponse:
     match error:
         case InvalidWorkflow():
             return _answer(422, error.problems)
-        case Unreadable():
+        case UnreadableRequest():
             return _answer(error.status, error.problems)
         case Refused():
             return _answer(_STATUS.get(type(error), 422), [str(error)])

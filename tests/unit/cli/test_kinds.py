@@ -5,19 +5,23 @@ from __future__ import annotations
 import pytest
 
 from warrener.errors import InvalidSettings
-from warrener.rules.fleet.slot_shifts import Bounds
+from warrener.rules.fleet.slot_shifts import SlotBounds
 from warrener.settings import Settings
 from warrener.worker.several import SETTLE
 from warrener_services.cli.programs.kinds import make_worker, read_kinds
 
 
 def test_kinds_have_bounds_if_wanted() -> None:
-    assert read_kinds("env, stage:2,job:0-8", []) == {"env": Bounds(), "stage": Bounds(2), "job": Bounds(0, 8)}
+    assert read_kinds("env, stage:2,job:0-8", []) == {
+        "env": SlotBounds(),
+        "stage": SlotBounds(2),
+        "job": SlotBounds(0, 8),
+    }
 
 
 def test_apps_are_served_whether_they_are_named_or_not() -> None:
     assert read_kinds("job,images:2-4", ["images", "text"]) == {
-        "job": Bounds(), "call.images": Bounds(2, 4), "call.text": Bounds(),
+        "job": SlotBounds(), "call.images": SlotBounds(2, 4), "call.text": SlotBounds(),
     }  # fmt: skip
 
 

@@ -12,7 +12,7 @@ from warrener.rules.alerts import Alert, AlertKind, Severity
 from warrener.store.alerts import AlertRow, Letter
 from warrener_services.gossip.desk.folds import NAMED, LetterContent, fold, fold_of, sort_out, when
 from warrener_services.gossip.desk.quiet import QuietHours
-from warrener_services.gossip.desk.routes import Way
+from warrener_services.gossip.desk.routes import AlertWay
 
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)
 WINDOW = timedelta(minutes=5)
@@ -33,7 +33,7 @@ class Books:
         self.episodes: dict[int, AlertRow] = {}
         self.letters: list[Letter] = []
         self.numbers = itertools.count()
-        self.ways = [Way(f"mail:{n}", WINDOW) for n in range(destinations)]
+        self.ways = [AlertWay(f"mail:{n}", WINDOW) for n in range(destinations)]
 
     def sort(self, rows: list[AlertRow], now: datetime) -> None:
         latest = {one.episode: one for one in sorted(self.episodes.values(), key=lambda one: one.id)}
@@ -139,7 +139,7 @@ def test_what_follows_a_sent_letter_is_gathered_for_a_window() -> None:
 
 
 def test_a_second_host_that_dies_waits_for_seconds_only() -> None:
-    way = Way("mail:a", WINDOW)
+    way = AlertWay("mail:a", WINDOW)
     due_at, span = when(None, Severity.CRITICAL, way, NOW)
     letter = Letter("t", "mail:a", "critical", "{}", NOW, due_at, due_at, span.total_seconds())
 
@@ -156,13 +156,13 @@ def quiet_from(time: str, to: str = "22:00") -> tuple[QuietHours, ...]:
 
 
 def test_quiet_hours_hold_a_letter_until_they_end() -> None:
-    way = Way("mail:a", WINDOW, (quiet_from("11:00"),))
+    way = AlertWay("mail:a", WINDOW, (quiet_from("11:00"),))
 
     assert when(None, Severity.ERROR, way, NOW)[0] == NOW.replace(hour=22)
 
 
 def test_a_letter_that_would_be_due_in_quiet_hours_waits_as_well() -> None:
-    way = Way("mail:a", WINDOW, (quiet_from("12:04"),))
+    way = AlertWay("mail:a", WINDOW, (quiet_from("12:04"),))
     last = Letter("t", "mail:a", "error", "{}", NOW, NOW, NOW, WINDOW.total_seconds(), sealed=True)
 
     assert when(None, Severity.ERROR, way, NOW)[0] == NOW + WINDOW / 10
@@ -171,7 +171,7 @@ def test_a_letter_that_would_be_due_in_quiet_hours_waits_as_well() -> None:
 
 def test_what_is_never_quiet_does_not_wait_in_the_letter_of_what_is() -> None:
     books = Books()
-    loud, quiet = Way("mail:0", WINDOW), Way("mail:0", WINDOW, (quiet_from("11:00"),))
+    loud, quiet = AlertWay("mail:0", WINDOW), AlertWay("mail:0", WINDOW, (quiet_from("11:00"),))
     for number, way in ((1, quiet), (2, loud), (3, loud.beside(quiet)), (4, quiet)):
         books.ways = [way]
         books.sort([row(number, subject=str(number))], NOW)
@@ -204,6 +204,6 @@ def test_a_test_stands_alone_and_is_over_at_once() -> None:
 
     done, news = sort_out([one], {})
 
-    assert fold_of(one.alert, Way("mail:a", WINDOW)) == "test:x"
+    assert fold_of(one.alert, AlertWay("mail:a", WINDOW)) == "test:x"
     assert [(number, at) for number, at, _ in done.over] == [(1, one.at)]
     assert [(each.row.id, each.over) for each in news] == [(1, False)]

@@ -14,8 +14,8 @@ from owner import virtual
 from warrener.ids import RunId, TaskRef
 from warrener.targets.batch.bad_nodes import BadNodes
 from warrener.targets.batch.budget import HALVED_S, Sparing
-from warrener.targets.batch.folders import Attempt, BatchFolders, Kept
-from warrener.targets.batch.queue import Queue
+from warrener.targets.batch.folders import Attempt, BatchFolders, KeptBatch
+from warrener.targets.batch.queue import BatchQueue
 from warrener.targets.batch.submitting import AS_USUAL, Present, Submitter
 from warrener.targets.batch.system import Answer, Batch, Question, Wait
 from warrener.targets.batch.systems.slurm import Slurm
@@ -44,11 +44,11 @@ class InMemory:
     def __init__(self) -> None:
         self.sizes: list[int] = []
 
-    def make(self, attempts: Collection[Attempt]) -> Kept:
+    def make(self, attempts: Collection[Attempt]) -> KeptBatch:
         self.sizes.append(len(attempts))
         name = f"wr{len(self.sizes):012}"
         members = [attempt.folder.name for attempt in attempts]
-        return Kept(Batch(name, Path("/batches", name), len(members), "true"), members, None)
+        return KeptBatch(Batch(name, Path("/batches", name), len(members), "true"), members, None)
 
     def note_submitted(self, name: str, number: str) -> None:
         pass
@@ -105,7 +105,7 @@ def attempt(number: int) -> Attempt:
 async def submit_in_a_stream(to: Submitter, number: int, every_s: float) -> None:
     async def one(place: int) -> None:
         await asyncio.sleep(place * every_s)
-        assert isinstance(await to.submit(attempt(place)), Kept)
+        assert isinstance(await to.submit(attempt(place)), KeptBatch)
 
     await asyncio.gather(*(one(place) for place in range(number)))
 
@@ -168,7 +168,7 @@ async def test_a_whole_array_is_cancelled_by_one_request_and_before_parts_of_oth
         ours = [row for array in (7, 8) for row in queue.rows_of_batch(f"wr{array:012}")]
         await queue.cancel([row for row in ours if row.batch_id == "8" or row.member.place in (0, 1, 2, 5)])
 
-    queue = Queue(Slurm(), reach, AS_USUAL, heard)
+    queue = BatchQueue(Slurm(), reach, AS_USUAL, heard)
     queue.ask_if_due()
     await asyncio.sleep(1)
     assert [argv for _, argv in reach.asked[1:]] == [("scancel", "8"), ("scancel", "7_[0-2,5]")]

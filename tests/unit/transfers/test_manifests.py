@@ -7,20 +7,29 @@ from collections.abc import Sequence
 import pytest
 
 from warrener.errors import Cause, TaskFailed
-from warrener.transfers.manifests import DEEPEST, MOST_NAMES, Seen, folder_of, joined, listed
+from warrener.transfers.manifests import DEEPEST, MOST_NAMES, FolderEntry, folder_of, joined, listed
 
 TREE = {
-    "": [Seen("2026-01", "folder", 0, 0), Seen("2026-02", "folder", 0, 0), Seen("2025-12", "folder", 0, 0),
-         Seen("notes*.txt", "file", 7, 0), Seen(".hidden", "file", 1, 0),
-         Seen(".0123456789abcdef.part", "folder", 1, 0)],
-    "2026-01/": [Seen("a.csv", "file", 1, 0), Seen("b.txt", "file", 2, 0), Seen("raw", "folder", 0, 0)],
-    "2026-01/raw/": [Seen("r.csv", "file", 3, 0)],
-    "2026-02/": [Seen("a.csv", "file", 4, 0)],
+    "": [
+        FolderEntry("2026-01", "folder", 0, 0),
+        FolderEntry("2026-02", "folder", 0, 0),
+        FolderEntry("2025-12", "folder", 0, 0),
+        FolderEntry("notes*.txt", "file", 7, 0),
+        FolderEntry(".hidden", "file", 1, 0),
+        FolderEntry(".0123456789abcdef.part", "folder", 1, 0),
+    ],
+    "2026-01/": [
+        FolderEntry("a.csv", "file", 1, 0),
+        FolderEntry("b.txt", "file", 2, 0),
+        FolderEntry("raw", "folder", 0, 0),
+    ],
+    "2026-01/raw/": [FolderEntry("r.csv", "file", 3, 0)],
+    "2026-02/": [FolderEntry("a.csv", "file", 4, 0)],
     "2025-12/": [],
-}  # fmt: skip
+}
 
 
-async def look(path: str, most: int) -> Sequence[Seen]:
+async def look(path: str, most: int) -> Sequence[FolderEntry]:
     return TREE[path][:most]
 
 
@@ -56,19 +65,19 @@ async def test_the_escape_of_a_url_is_a_real_star() -> None:
 @pytest.mark.parametrize(
     ("seen", "said"),
     [
-        (Seen("a/../../b", "file", 1, 0), "leads elsewhere"),
-        (Seen("..", "folder", 1, 0), "leads elsewhere"),
-        (Seen("", "file", 1, 0), "leads elsewhere"),
-        (Seen("a\nb", "file", 1, 0), r"'a\\nb', which is not plain text"),
-        (Seen("a\x1b[2J", "file", 1, 0), "not plain text"),
-        (Seen(b"caf\xe9".decode(errors="surrogateescape"), "file", 1, 0), "not plain text"),
-        (Seen("latest", "link", 1, 0), "the symbolic link 'latest': staging follows none"),
-        (Seen("tty", "other", 1, 0), "a pipe, a socket or a device"),
+        (FolderEntry("a/../../b", "file", 1, 0), "leads elsewhere"),
+        (FolderEntry("..", "folder", 1, 0), "leads elsewhere"),
+        (FolderEntry("", "file", 1, 0), "leads elsewhere"),
+        (FolderEntry("a\nb", "file", 1, 0), r"'a\\nb', which is not plain text"),
+        (FolderEntry("a\x1b[2J", "file", 1, 0), "not plain text"),
+        (FolderEntry(b"caf\xe9".decode(errors="surrogateescape"), "file", 1, 0), "not plain text"),
+        (FolderEntry("latest", "link", 1, 0), "the symbolic link 'latest': staging follows none"),
+        (FolderEntry("tty", "other", 1, 0), "a pipe, a socket or a device"),
     ],
 )
-async def test_odd_names_and_links_are_refused_with_a_sentence(seen: Seen, said: str) -> None:
-    async def odd(_path: str, _most: int) -> Sequence[Seen]:
-        return [Seen("good", "file", 1, 0), seen]
+async def test_odd_names_and_links_are_refused_with_a_sentence(seen: FolderEntry, said: str) -> None:
+    async def odd(_path: str, _most: int) -> Sequence[FolderEntry]:
+        return [FolderEntry("good", "file", 1, 0), seen]
 
     with pytest.raises(TaskFailed, match=said) as failed:
         await listed(odd, "sftp://host/data/")
@@ -76,14 +85,14 @@ async def test_odd_names_and_links_are_refused_with_a_sentence(seen: Seen, said:
 
 
 async def test_a_host_without_an_end_of_names_or_folders_is_given_up() -> None:
-    async def many(_path: str, most: int) -> Sequence[Seen]:
-        return [Seen(f"f{number}", "file", 1, 0) for number in range(most)]
+    async def many(_path: str, most: int) -> Sequence[FolderEntry]:
+        return [FolderEntry(f"f{number}", "file", 1, 0) for number in range(most)]
 
-    async def long(_path: str, _most: int) -> Sequence[Seen]:
-        return [Seen("x" * 1_000_000, "file", 1, 0)] * 20
+    async def long(_path: str, _most: int) -> Sequence[FolderEntry]:
+        return [FolderEntry("x" * 1_000_000, "file", 1, 0)] * 20
 
-    async def deep(_path: str, _most: int) -> Sequence[Seen]:
-        return [Seen("d", "folder", 0, 0)]
+    async def deep(_path: str, _most: int) -> Sequence[FolderEntry]:
+        return [FolderEntry("d", "folder", 0, 0)]
 
     for endless, said in ((many, f"more than {MOST_NAMES:,} names"), (long, "names"), (deep, f"more than {DEEPEST}")):
         with pytest.raises(TaskFailed, match=said):
@@ -91,8 +100,8 @@ async def test_a_host_without_an_end_of_names_or_folders_is_given_up() -> None:
 
 
 async def test_a_name_may_have_any_letters() -> None:
-    async def own(_path: str, _most: int) -> Sequence[Seen]:
-        return [Seen("日本　語 été\u202f9.png", "file", 1, 0)]
+    async def own(_path: str, _most: int) -> Sequence[FolderEntry]:
+        return [FolderEntry("日本　語 été\u202f9.png", "file", 1, 0)]
 
     (file,) = await listed(own, "data/")
     assert file.path == "日本　語 été\u202f9.png"

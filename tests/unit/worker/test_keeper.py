@@ -21,7 +21,7 @@ from warrener.messages.heartbeats import MOST_BESIDE, EndedLife
 from warrener.targets import keepers
 from warrener.targets.keepers import KeeperFolder
 from warrener.targets.processes import Process
-from warrener.worker.keeper import Keeper, Said
+from warrener.worker.keeper import Keeper, KeepersWords
 
 LEASE_S = 0.6
 
@@ -138,8 +138,8 @@ async def test_a_full_disk_silences_no_keeper(tmp_path: Path, monkeypatch: pytes
             after = await way.hear("two")
             assert not way.is_fenced()
         assert before.said != after.said
-        assert Said.read(before.said) == Said.read(after.said)
-        assert Said.read(after.said).token == 1
+        assert KeepersWords.read(before.said) == KeepersWords.read(after.said)
+        assert KeepersWords.read(after.said).token == 1
 
 
 async def test_of_many_that_take_a_number_one_has_it(tmp_path: Path) -> None:
@@ -150,7 +150,7 @@ async def test_of_many_that_take_a_number_one_has_it(tmp_path: Path) -> None:
 
 
 def test_words_that_cannot_be_read_free_no_name(tmp_path: Path) -> None:
-    assert not Said(token=-1).is_gone
+    assert not KeepersWords(token=-1).is_gone
 
 
 @pytest.mark.parametrize("words", ["", '{"token": 1, "lease_s": 99999}'])

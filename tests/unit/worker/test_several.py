@@ -15,12 +15,12 @@ from warrener.errors import InvalidSettings
 from warrener.kinds import Kind
 from warrener.messages.hints import DEMAND_BELIEVED_S, Demand, LaneDemand
 from warrener.messages.orders import Order
-from warrener.rules.fleet.slot_shifts import Bounds
+from warrener.rules.fleet.slot_shifts import SlotBounds
 from warrener.worker.several import Several
 from warrener.worker.slots import Slots
 
 BUDGET = 9
-LANES = {"env": Bounds(), "stage": Bounds(), "job": Bounds()}
+LANES = {"env": SlotBounds(), "stage": SlotBounds(), "job": SlotBounds()}
 
 
 class Member:
@@ -40,7 +40,7 @@ class Member:
 class Worker:
     """A worker of three kinds, with a clock moved by hand."""
 
-    def __init__(self, **bounds: Bounds) -> None:
+    def __init__(self, **bounds: SlotBounds) -> None:
         self.now_s = 100.0
         lanes = LANES | bounds
         self.several = Several(
@@ -146,9 +146,9 @@ def test_a_drained_kind_gets_no_slots_and_gives_its_own(worker: Worker) -> None:
 
 def test_bounds_that_cannot_be_kept_are_refused() -> None:
     with pytest.raises(InvalidSettings, match="at least 11 slots together, of 9"):
-        Worker(job=Bounds(9))
+        Worker(job=SlotBounds(9))
     with pytest.raises(InvalidSettings, match="at least 4 slots and at most 2"):
-        Worker(job=Bounds(4, 2))
+        Worker(job=SlotBounds(4, 2))
 
 
 def test_at_random_no_slot_is_lost_or_doubled(worker: Worker) -> None:

@@ -31,7 +31,7 @@ from warrener.runtime.logs import configure_logs
 from warrener.target import CannotTell, Ended, Job, Lost, Seen, Started
 from warrener.targets.batch.folders import BatchFolders
 from warrener.targets.batch.reach import Here
-from warrener.targets.batch.submitting import Patience
+from warrener.targets.batch.submitting import BatchPatience
 from warrener.targets.batch.system import Answer, Question
 from warrener.targets.batch.systems.slurm import Slurm
 from warrener.targets.batch.target import BatchTarget
@@ -42,7 +42,7 @@ WHAT = "jobs by Slurm: workers die, its controller freezes and dies, answers are
 MINUTES = 10.0
 _AT_ONCE = 4
 _END_WITHIN_S = 90.0
-_QUICK = Patience(
+_QUICK = BatchPatience(
     gather=0.1, look=0.2, ask=1.0, ask_soon=0.3, settle=5.0, doubt=0.7, again=0.5, looks_a_minute=1000,
     acts_a_second=50,
 )  # fmt: skip

@@ -28,7 +28,7 @@ _MOST_STEPS = 1_000
 
 
 @dataclass(frozen=True, slots=True)
-class Bounds:
+class SlotBounds:
     """How many of a worker's slots one lane may have."""
 
     least: int = 1
@@ -46,7 +46,7 @@ class Want:
     """The slots of its heaviest task: one worker must have as many together, or the task never starts."""
 
 
-def first_division(lanes: Mapping[str, Bounds], budget: int) -> dict[str, int]:
+def first_division(lanes: Mapping[str, SlotBounds], budget: int) -> dict[str, int]:
     """Divide slots while demand is unknown: the least for each lane, and the rest in turn."""
     held = {lane: bounds.least for lane, bounds in lanes.items()}
     left = budget - sum(held.values())
@@ -57,7 +57,7 @@ def first_division(lanes: Mapping[str, Bounds], budget: int) -> dict[str, int]:
     return held
 
 
-def wrong_bounds(lanes: Mapping[str, Bounds], budget: int) -> str | None:
+def wrong_bounds(lanes: Mapping[str, SlotBounds], budget: int) -> str | None:
     """Return the fault of bounds under a budget; None if they can be kept."""
     for lane, bounds in lanes.items():
         if bounds.least > bounds.most:
@@ -71,7 +71,7 @@ def wrong_bounds(lanes: Mapping[str, Bounds], budget: int) -> str | None:
 
 
 def divide(
-    held: Mapping[str, int], lanes: Mapping[str, Bounds], wants: Mapping[str, Want], *, chance: float = 0.5
+    held: Mapping[str, int], lanes: Mapping[str, SlotBounds], wants: Mapping[str, Want], *, chance: float = 0.5
 ) -> dict[str, int]:
     """Return the slots that each lane should have now; the sum is that of `held`, and the bounds hold.
 
@@ -123,7 +123,7 @@ def _best_step(division: _Division, fleet: Mapping[str, int]) -> tuple[str, str]
 class _Division:
     """The slots of each lane, on the way from one division to the next."""
 
-    def __init__(self, held: dict[str, int], lanes: Mapping[str, Bounds], wants: Mapping[str, Want]) -> None:
+    def __init__(self, held: dict[str, int], lanes: Mapping[str, SlotBounds], wants: Mapping[str, Want]) -> None:
         self.held = held
         self._lanes, self._wants = lanes, wants
         self._heavy = {lane for lane in held if self.want(lane).wanted and self.want(lane).heaviest > 1}

@@ -48,7 +48,7 @@ class Attempt:
 
 
 @dataclass(frozen=True, slots=True)
-class Kept:
+class KeptBatch:
     """A batch as its files have it. `members`: the names of the attempts' folders; `id`: None while in doubt."""
 
     batch: Batch
@@ -62,7 +62,7 @@ class BatchFolders:
     def __init__(self, folder: Path) -> None:
         self._folder = folder
 
-    def make(self, attempts: Sequence[Attempt]) -> Kept:
+    def make(self, attempts: Sequence[Attempt]) -> KeptBatch:
         """Write a new batch down, and bring its attempts to the disk; raises OSError."""
         bring_to_disk([attempt.folder for attempt in attempts])
         name = "wr" + "".join(secrets.choice(_ALPHABET) for _ in range(12))  # a letter first, and short: for any system
@@ -83,7 +83,7 @@ class BatchFolders:
             raise
         return self._read(name)
 
-    def all(self) -> Iterator[Kept]:
+    def all(self) -> Iterator[KeptBatch]:
         """Yield the batches that are there, without damaged ones."""
         if self._folder.is_dir():
             for name in sorted(path.name for path in self._folder.iterdir()):
@@ -122,7 +122,7 @@ class BatchFolders:
             return read_regular("log", _MOST_BYTES, folder=inside)[-500:].decode(errors="replace").strip()
         return ""
 
-    def _read(self, name: str) -> Kept:
+    def _read(self, name: str) -> KeptBatch:
         folder = self._folder / name
         with entered(folder) as inside:
             said = json.loads(read_regular("batch.json", _MOST_BYTES, folder=inside))
@@ -131,7 +131,7 @@ class BatchFolders:
                 number = read_regular("submitted", 100, folder=inside).decode()
         command = shlex.join([sys.executable, "-I", "-S", said["member"], str(folder)])
         members = [Path(attempt).name for attempt, _ in said["members"]]
-        return Kept(Batch(name, folder, len(members), command, tuple(said["asks"])), members, number)
+        return KeptBatch(Batch(name, folder, len(members), command, tuple(said["asks"])), members, number)
 
     def _program(self, source: Path) -> Path:
         """Return where nodes find a program; it is put there if it is missing."""

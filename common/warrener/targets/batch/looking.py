@@ -17,11 +17,11 @@ from warrener.ids import AttemptRef
 from warrener.target import CannotTell, Ended, Lost, Seen, State
 from warrener.targets.batch.ends import ended_by_others, lost_by, without_report
 from warrener.targets.batch.folders import BatchFolders
-from warrener.targets.batch.news import News
-from warrener.targets.batch.queue import Queue, pending
+from warrener.targets.batch.news import NodeNews
+from warrener.targets.batch.queue import BatchQueue, pending
 from warrener.targets.batch.signs import Signs, hand_over, read_signs, taken_by_nobody
 from warrener.targets.batch.starting import BatchStarter
-from warrener.targets.batch.submitting import Patience, Present
+from warrener.targets.batch.submitting import BatchPatience, Present
 from warrener.targets.batch.system import BatchMember, BatchSystem, Row
 
 _NOT_SUBMITTED: Final = Seen("waiting", "it is not submitted yet")
@@ -62,10 +62,10 @@ class Looker:
     """Tells the states of attempts, from their files and from what the batch system says."""
 
     def __init__(
-        self, attempts: Path, folders: BatchFolders, system: BatchSystem, queue: Queue, starter: BatchStarter, *,
-        patience: Patience,
+        self, attempts: Path, folders: BatchFolders, system: BatchSystem, queue: BatchQueue, starter: BatchStarter, *,
+        patience: BatchPatience,
     ) -> None:  # fmt: skip
-        self._attempts, self._folders, self._news = attempts, folders, News(attempts)
+        self._attempts, self._folders, self._news = attempts, folders, NodeNews(attempts)
         self._system, self._queue, self._starter, self._patience = system, queue, starter, patience
         self._named: dict[str, Known] = {}
         """All of them, by the names of their folders."""

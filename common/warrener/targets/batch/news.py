@@ -26,7 +26,7 @@ def news_of_end(folder: Path) -> Path:
     return news / f"{folder.name}.ended"
 
 
-class News:
+class NodeNews:
     """The news of the attempts below a folder, which it is given. Every method waits for a disk."""
 
     def __init__(self, attempts: Path) -> None:

@@ -10,7 +10,7 @@ import structlog
 
 from warrener.target import CannotTell
 from warrener.targets.batch.reach import Reach
-from warrener.targets.batch.submitting import Patience
+from warrener.targets.batch.submitting import BatchPatience
 from warrener.targets.batch.system import PENDING, BatchMember, BatchSystem, Row
 
 log = structlog.get_logger(__name__)
@@ -18,11 +18,11 @@ log = structlog.get_logger(__name__)
 _TRIES = 5
 
 
-class Queue:
+class BatchQueue:
     """Asks about all jobs at once. `heard` is called after each good answer, with the time of its question."""
 
     def __init__(
-        self, system: BatchSystem, reach: Reach, patience: Patience, heard: Callable[[float], Awaitable[None]]
+        self, system: BatchSystem, reach: Reach, patience: BatchPatience, heard: Callable[[float], Awaitable[None]]
     ) -> None:
         self._system, self._reach, self._patience, self._heard = system, reach, patience, heard
         self._batches: Mapping[str, Mapping[int, Sequence[Row]]] = {}

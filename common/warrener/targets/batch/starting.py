@@ -13,7 +13,7 @@ from warrener.ids import AttemptRef, TaskRef
 from warrener.target import AS_THEY_COME, Job, Postponed, Started
 from warrener.targets import attempt_folder as disk
 from warrener.targets.batch.bad_nodes import BadNodes
-from warrener.targets.batch.folders import Attempt, BatchFolders, Kept
+from warrener.targets.batch.folders import Attempt, BatchFolders, KeptBatch
 from warrener.targets.batch.news import news_of_end
 from warrener.targets.batch.signs import taken_by_nobody
 from warrener.targets.batch.submitting import Submitter
@@ -36,8 +36,8 @@ class BatchStarter:
         """The places of attempts in batches, by the names of their folders."""
         self._attempts_of: defaultdict[str, set[str]] = defaultdict(set)
         """The attempts of each batch that are not forgotten."""
-        self._doubtful: dict[str, Kept] = {}
-        self._confirming: dict[str, asyncio.Task[Kept | Wait | Never]] = {}
+        self._doubtful: dict[str, KeptBatch] = {}
+        self._confirming: dict[str, asyncio.Task[KeptBatch | Wait | Never]] = {}
 
     async def start(self, ref: AttemptRef, job: Job, note: str) -> Started | Postponed:
         """Start an attempt as its target does; raises Fenced if another worker keeps the jobs by now."""
@@ -50,23 +50,23 @@ class BatchStarter:
                 answer = await self._confirmed(doubtful[0])
             else:
                 return Started(ref, note)
-            if self._keeper is not None and not isinstance(answer, Kept):
+            if self._keeper is not None and not isinstance(answer, KeptBatch):
                 await asyncio.to_thread(self._keeper.check)
-            has_begun = not isinstance(answer, Kept) and not await asyncio.to_thread(taken_by_nobody, folder)
+            has_begun = not isinstance(answer, KeptBatch) and not await asyncio.to_thread(taken_by_nobody, folder)
         except OSError as error:
             raise TaskFailed(
                 Cause.ERROR, f"attempt {ref} cannot be written down for its node: {error}", blames_host=True
             ) from error
-        if isinstance(answer, Kept):
+        if isinstance(answer, KeptBatch):
             self._remember(answer, [folder.name])
-        if isinstance(answer, Kept) or has_begun:  # it was in a batch of an earlier life
+        if isinstance(answer, KeptBatch) or has_begun:  # it was in a batch of an earlier life
             return Started(ref, note)
         await asyncio.to_thread(disk.remove, folder)
         if isinstance(answer, Never):
             raise TaskFailed(Cause.REFUSED, answer.why)
         return Postponed(answer.why, self._submitter.opens_in_s())
 
-    async def _submit(self, ref: AttemptRef, job: Job, note: str) -> Kept | Wait | Never:
+    async def _submit(self, ref: AttemptRef, job: Job, note: str) -> KeptBatch | Wait | Never:
         """Submit an attempt; not to the nodes that have lost earlier ones of its task, unless only those can run it."""
         folder, avoided = self._attempts / ref.file_name, self._bad_nodes.of(ref.task)
         await asyncio.to_thread(self.record_intent, folder, job, note)
@@ -117,27 +117,27 @@ class BatchStarter:
                 over.append(batch)
         return over
 
-    def _confirmed(self, name: str) -> asyncio.Task[Kept | Wait | Never]:
+    def _confirmed(self, name: str) -> asyncio.Task[KeptBatch | Wait | Never]:
         """Return the search for a batch that an earlier life left in doubt: one for all of its attempts."""
         if name not in self._confirming:
             self._confirming[name] = asyncio.create_task(self._confirm(self._doubtful[name]))
         return self._confirming[name]
 
-    async def _confirm(self, kept: Kept) -> Kept | Wait | Never:
+    async def _confirm(self, kept: KeptBatch) -> KeptBatch | Wait | Never:
         name = kept.batch.name
         try:
             answer = await self._submitter.confirm(kept)
         finally:
             del self._confirming[name]
         del self._doubtful[name]
-        if not isinstance(answer, Kept):  # its attempts are in no batch now
+        if not isinstance(answer, KeptBatch):  # its attempts are in no batch now
             for index, attempt in enumerate(kept.members):
                 if attempt in self._members:
                     here = BatchMember(name, index)
                     self._members[attempt] = tuple(one for one in self._members[attempt] if one != here)
         return answer
 
-    def _left(self) -> Sequence[tuple[Kept, Collection[str]]]:
+    def _left(self) -> Sequence[tuple[KeptBatch, Collection[str]]]:
         """Return the batches of earlier lives, with those of their attempts that were not forgotten."""
         left = []
         for kept in self._folders.all():
@@ -148,7 +148,7 @@ class BatchStarter:
                 self._folders.remove(kept.batch.name)
         return left
 
-    def _remember(self, kept: Kept, attempts: Collection[str]) -> None:
+    def _remember(self, kept: KeptBatch, attempts: Collection[str]) -> None:
         self._attempts_of[kept.batch.name].update(attempts)
         for attempt in attempts:
             here = BatchMember(kept.batch.name, kept.members.index(attempt))

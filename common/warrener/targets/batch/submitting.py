@@ -18,7 +18,7 @@ from typing import NamedTuple
 import structlog
 
 from warrener.target import CannotTell
-from warrener.targets.batch.folders import Attempt, BatchFolders, Kept
+from warrener.targets.batch.folders import Attempt, BatchFolders, KeptBatch
 from warrener.targets.batch.reach import Reach
 from warrener.targets.batch.system import BatchSystem, Doubt, Never, Submitted, Taken, TooMany, Wait
 
@@ -29,7 +29,7 @@ _GOOD_LOOKS = 2
 _LONGEST_CLOSED_S = 300.0
 
 
-class Patience(NamedTuple):
+class BatchPatience(NamedTuple):
     """How long a target waits, in seconds, and how often it asks.
 
     `gather`: for attempts that come together, and `gather_most` where many wait already; `look`: between two looks at
@@ -53,7 +53,7 @@ class Patience(NamedTuple):
     acts_a_second: int = 2
 
 
-AS_USUAL = Patience()
+AS_USUAL = BatchPatience()
 
 
 class Present(NamedTuple):
@@ -68,7 +68,7 @@ class _Gathered:
     """Attempts that ask for the same, since the first of them came."""
 
     since_s: float
-    attempts: list[tuple[Attempt, asyncio.Future[Kept | Wait | Never]]] = field(default_factory=list)
+    attempts: list[tuple[Attempt, asyncio.Future[KeptBatch | Wait | Never]]] = field(default_factory=list)
 
 
 class Submitter:
@@ -79,7 +79,7 @@ class Submitter:
         folders: BatchFolders,
         system: BatchSystem,
         reach: Reach,
-        patience: Patience,
+        patience: BatchPatience,
         present: Callable[[], Present],
     ) -> None:
         self._folders, self._system, self._reach, self._patience = folders, system, reach, patience
@@ -106,10 +106,10 @@ class Submitter:
             return 0.0
         return max(0.0, self._closed_until_s - asyncio.get_running_loop().time())
 
-    async def submit(self, attempt: Attempt) -> Kept | Wait | Never:
+    async def submit(self, attempt: Attempt) -> KeptBatch | Wait | Never:
         """Submit an attempt with others; return its batch, or why it has none. Raises OSError."""
         loop = asyncio.get_running_loop()
-        future: asyncio.Future[Kept | Wait | Never] = loop.create_future()
+        future: asyncio.Future[KeptBatch | Wait | Never] = loop.create_future()
         gathered = self._gathered.setdefault(attempt.asks, _Gathered(loop.time()))
         gathered.attempts.append((attempt, future))
         if self._task is None or self._task.done():
@@ -118,7 +118,7 @@ class Submitter:
             self._came.set()
         return await future
 
-    async def confirm(self, kept: Kept) -> Kept | Wait | Never:
+    async def confirm(self, kept: KeptBatch) -> KeptBatch | Wait | Never:
         """Find out whether a batch was submitted, and submit it if it was not."""
         async with self._turn:
             answer = await self._submitted(kept, in_doubt=True)
@@ -152,7 +152,7 @@ class Submitter:
         gathered.since_s = asyncio.get_running_loop().time()
         if not gathered.attempts:
             del self._gathered[asks]
-        answer: Kept | Wait | TooMany | Never
+        answer: KeptBatch | Wait | TooMany | Never
         try:
             answer = self.closed() or await self._submit_batch([attempt for attempt, _ in some])
         except Exception as error:  # noqa: BLE001 - whoever waits shall hear of it
@@ -168,7 +168,7 @@ class Submitter:
             answer = Wait(answer.why)
         if isinstance(answer, Wait):
             self._close(answer)
-        elif isinstance(answer, Kept):
+        elif isinstance(answer, KeptBatch):
             self._most = min(MOST_MEMBERS, self._most + self._most // 4 + 1)
             self._closed_s = 0.0
         for _, future in some:
@@ -182,11 +182,11 @@ class Submitter:
         self._closed, self._closed_until_s = answer, asyncio.get_running_loop().time() + self._closed_s
         self._closed_above = self._present().all * 9 // 10
 
-    async def _submit_batch(self, attempts: Sequence[Attempt]) -> Kept | Wait | TooMany | Never:
+    async def _submit_batch(self, attempts: Sequence[Attempt]) -> KeptBatch | Wait | TooMany | Never:
         async with self._turn:
             return await self._submitted(await asyncio.to_thread(self._folders.make, attempts), in_doubt=False)
 
-    async def _submitted(self, kept: Kept, *, in_doubt: bool) -> Kept | Wait | TooMany | Never:
+    async def _submitted(self, kept: KeptBatch, *, in_doubt: bool) -> KeptBatch | Wait | TooMany | Never:
         """Submit until the answer is clear."""
         name, question = kept.batch.name, self._system.submit(kept.batch)
         answer: Submitted = Doubt("its worker has ended")

@@ -26,10 +26,10 @@ from warrener.targets import attempt_folder as disk
 from warrener.targets.batch.budget import Sparing
 from warrener.targets.batch.folders import BatchFolders
 from warrener.targets.batch.looking import Known, Looker
-from warrener.targets.batch.queue import Queue, pending
+from warrener.targets.batch.queue import BatchQueue, pending
 from warrener.targets.batch.reach import Reach
 from warrener.targets.batch.starting import BatchStarter
-from warrener.targets.batch.submitting import AS_USUAL, Patience, Submitter
+from warrener.targets.batch.submitting import AS_USUAL, BatchPatience, Submitter
 from warrener.targets.batch.system import BatchSystem, Row
 from warrener.targets.keepers import AGAIN_S, KeeperFolder
 from warrener.targets.record import RecordReader
@@ -50,7 +50,7 @@ class BatchTarget:
         attempts: Path,
         system: BatchSystem,
         reach: Reach,
-        patience: Patience = AS_USUAL,
+        patience: BatchPatience = AS_USUAL,
         heeds_s: float = HEEDS_S,
         *,
         keeper: KeeperFolder | None = None,
@@ -64,7 +64,7 @@ class BatchTarget:
         )
         submitter = Submitter(self._folders, system, reach, patience, lambda: self._looker.present)
         self._starter = BatchStarter(self._attempts, system, submitter, self._folders, heeds_s=heeds_s, keeper=keeper)
-        self._queue = Queue(system, reach, patience, self._heard)
+        self._queue = BatchQueue(system, reach, patience, self._heard)
         self._looker = Looker(self._attempts, self._folders, system, self._queue, self._starter, patience=patience)
         self._starting: dict[AttemptRef, asyncio.Task[Started | Postponed]] = {}
 

@@ -18,7 +18,7 @@ from typing import Any
 from warrener.errors import Fenced, TaskFailed
 from warrener.target import JobFile, Postponed, Started
 from warrener.targets.batch.reach import Here
-from warrener.targets.batch.submitting import Patience
+from warrener.targets.batch.submitting import BatchPatience
 from warrener.targets.batch.systems import BATCH_SYSTEMS
 from warrener.targets.batch.target import BatchTarget
 from warrener.targets.keepers import KeeperFolder
@@ -34,7 +34,7 @@ def main(said: dict[str, Any]) -> None:
     """Serve on the standard streams. `said` tells the folder, and the batch system if there is one."""
     answers = os.dup(1)
     os.dup2(2, 1)  # the log of this program is no answer
-    root, patience = Path(said["root"]), Patience(**said["patience"])
+    root, patience = Path(said["root"]), BatchPatience(**said["patience"])
     keeper = KeeperFolder(root / "keepers" / said["worker"], said["orphan_after_s"])
     target: LocalTarget | BatchTarget
     if said["batch_system"]:

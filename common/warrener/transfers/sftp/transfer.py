@@ -27,7 +27,7 @@ from warrener.transfer import Along, CutOff, Manifest, Source, Transferred, unse
 from warrener.transfers.arrival import receive
 from warrener.transfers.file import in_run
 from warrener.transfers.local import opened
-from warrener.transfers.manifests import Kind, Seen, folder_of, listed
+from warrener.transfers.manifests import FolderEntry, Kind, folder_of, listed
 from warrener.transfers.room import no_room
 from warrener.transfers.sftp.arrival import SftpArrival, lasts
 from warrener.transfers.sftp.file import SftpFile, cuts
@@ -229,14 +229,14 @@ def _part_name(source: Source, path: str) -> str:
     return f".{hashlib.sha256(told.encode()).hexdigest()[:16]}.part"
 
 
-async def _look_in_time(session: asyncssh.SFTPClient, top: str, path: str, most: int) -> Sequence[Seen]:
+async def _look_in_time(session: asyncssh.SFTPClient, top: str, path: str, most: int) -> Sequence[FolderEntry]:
     async with asyncio.timeout(_LOOK_WITHIN_S):
         return await _look(session, top, path, most)
 
 
-async def _look(session: asyncssh.SFTPClient, top: str, path: str, most: int) -> Sequence[Seen]:
+async def _look(session: asyncssh.SFTPClient, top: str, path: str, most: int) -> Sequence[FolderEntry]:
     """List a folder; bytes are asked for, because names may be no text."""
-    found: list[Seen] = []
+    found: list[FolderEntry] = []
     entries = 0
     async for entry in session.scandir(f"{top}/{path}".encode()):
         entries += 1
@@ -244,7 +244,7 @@ async def _look(session: asyncssh.SFTPClient, top: str, path: str, most: int) ->
         name, about = entry.filename.decode(errors="surrogateescape"), entry.attrs
         kind = _KINDS.get(stat.S_IFMT(about.permissions or 0), "other")
         if name not in (".", ".."):
-            found.append(Seen(name, kind, about.size or 0, about.mtime or 0))
+            found.append(FolderEntry(name, kind, about.size or 0, about.mtime or 0))
         if entries >= most + _DOTS:
             break
     return found[:most]

@@ -15,7 +15,7 @@ from warrener.targets.batch.reach import Here
 from warrener.targets.batch.systems import BATCH_SYSTEMS
 from warrener.targets.keepers import KeeperFolder
 from warrener.targets.remote.by_ssh import at_url
-from warrener.worker.keeper import Said
+from warrener.worker.keeper import KeepersWords
 from warrener.worker.program import worker_name
 from warrener_services.cli.screen import span
 
@@ -80,7 +80,7 @@ def _keeper(name: WorkerName, words: Words) -> Finding:
     about = "keeper of the jobs"
     if not words.token:
         return unused(about, f"no worker {name} has been at work there yet")
-    said = Said.read(words.said)
+    said = KeepersWords.read(words.said)
     if words.silent_s < said.lease_s and not said.left:
         return well(about, f"worker {name} on {said.host} looks after them")
     silent = f"nobody has looked after the jobs of {name} for {span(words.silent_s)}; they go on"

@@ -16,21 +16,21 @@ from .foreign import Foreign
 
 
 @dataclass(frozen=True, slots=True)
-class Dag(Foreign):
+class ForeignDag(Foreign):
     """A DAG that was read."""
 
     imported: ImportedDag
 
 
-def read_dag(file: str, folder: Path | None, rescue: Path | None, name: str | None) -> Dag:
+def read_dag(file: str, folder: Path | None, rescue: Path | None, name: str | None) -> ForeignDag:
     """Read a DAG and all that it names below the folder; raises InvalidWorkflow."""
     root = folder or Path(file).parent
     inner = None if rescue is None else os.path.relpath(rescue, root)
     imported = import_dag(os.path.relpath(file, root), Folder(root, typed=str(root)), name=name, rescue=inner)
-    return Dag(file, imported)
+    return ForeignDag(file, imported)
 
 
-def rescue_file(dag: Dag, run: str) -> str:
+def rescue_file(dag: ForeignDag, run: str) -> str:
     """Write a rescue file for DAGMan: it goes on where a run of this DAG ended."""
     from warrener.client.blocking import Client
     from warrener.states import State

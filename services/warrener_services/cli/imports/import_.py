@@ -42,7 +42,7 @@ With --real each is a job, and sleeps as a process of its own.
 """
 
 
-class Source(StrEnum):
+class ForeignSystem(StrEnum):
     """The systems whose files are read."""
 
     DAGMAN = "dagman"
@@ -74,7 +74,7 @@ def import_(
     ],
     *,
     source: Annotated[
-        Source | None,
+        ForeignSystem | None,
         typer.Option("--from", help="Whose file it is; default: dagman for names with .dag, oozie for .xml."),
     ] = None,
     check: Annotated[bool, typer.Option("--check", help="Only say what becomes of each line.")] = False,
@@ -102,7 +102,7 @@ def import_(
     as_json: AsJson = False,
 ) -> None:
     """Make a workflow of a DAG of DAGMan, a workflow of Oozie, or an execution in WfFormat."""
-    from .dags import Dag, read_dag, rescue_file
+    from .dags import ForeignDag, read_dag, rescue_file
     from .executions import read_execution_file
     from .foreign import read_oozie
 
@@ -118,34 +118,37 @@ def import_(
     _check_source(
         source, is_slowed=real or time_scale != 1, is_of_dags=bool(rescue or rescue_of), is_read=check or folder
     )
-    if source is Source.WFFORMAT:
+    if source is ForeignSystem.WFFORMAT:
         made: Made = read_execution_file(file, time_scale, real=real, name=name)
     else:
-        foreign = read_oozie(file, folder, name) if source is Source.OOZIE else read_dag(file, folder, rescue, name)
+        is_oozie = source is ForeignSystem.OOZIE
+        foreign = read_oozie(file, folder, name) if is_oozie else read_dag(file, folder, rescue, name)
         if check:
             raise typer.Exit(foreign.show(as_json=as_json))
-        if isinstance(foreign, Dag) and rescue_of is not None:
+        if isinstance(foreign, ForeignDag) and rescue_of is not None:
             _write(rescue_file(foreign, rescue_of), output)
             return
         if submit:
             foreign.check_whole()
         made = foreign
-    _hand_on(made, file, output, Submission(key, watch, as_json) if submit else None)
+    _hand_on(made, file, output, SubmitOptions(key, watch, as_json) if submit else None)
 
 
-def _source_of(file: str) -> Source:
+def _source_of(file: str) -> ForeignSystem:
     name = Path(file).name
-    return Source.DAGMAN if ".dag" in name else Source.OOZIE if name.endswith(".xml") else Source.WFFORMAT
+    if ".dag" in name:
+        return ForeignSystem.DAGMAN
+    return ForeignSystem.OOZIE if name.endswith(".xml") else ForeignSystem.WFFORMAT
 
 
-def _check_source(source: Source, *, is_slowed: bool, is_of_dags: bool, is_read: object) -> None:
+def _check_source(source: ForeignSystem, *, is_slowed: bool, is_of_dags: bool, is_read: object) -> None:
     """Refuse options that do not go with the file of a system."""
-    is_execution = source is Source.WFFORMAT
+    is_execution = source is ForeignSystem.WFFORMAT
     says = "--check, --folder, --rescue and --rescue-of are for DAGs, and the first two for workflows of Oozie"
     _check_options(
         ("--time-scale and --real are for executions: a workflow has no run times", is_slowed and not is_execution),
         (f"{says}; write --from dagman or --from oozie if this is one", is_execution and bool(is_of_dags or is_read)),
-        ("--rescue and --rescue-of are for DAGs", source is Source.OOZIE and is_of_dags),
+        ("--rescue and --rescue-of are for DAGs", source is ForeignSystem.OOZIE and is_of_dags),
     )
 
 
@@ -156,7 +159,7 @@ def _check_options(*wrong: tuple[str, bool]) -> None:
             raise Refused(says)
 
 
-class Submission(NamedTuple):
+class SubmitOptions(NamedTuple):
     """How a workflow is submitted."""
 
     key: str | None
@@ -164,7 +167,7 @@ class Submission(NamedTuple):
     as_json: bool
 
 
-def _hand_on(made: Made, file: str, output: Path | None, submission: Submission | None) -> None:
+def _hand_on(made: Made, file: str, output: Path | None, submission: SubmitOptions | None) -> None:
     """Submit or write a workflow, once it is right."""
     from warrener.values.problems import join
     from warrener.workflows.definition import Definition

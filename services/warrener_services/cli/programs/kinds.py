@@ -14,7 +14,7 @@ from warrener.brokers import open_broker
 from warrener.errors import InvalidSettings
 from warrener.kinds import PROGRAMS
 from warrener.lanes import of_app
-from warrener.rules.fleet.slot_shifts import Bounds
+from warrener.rules.fleet.slot_shifts import SlotBounds
 from warrener.runtime.health import OFF
 from warrener.settings import Settings
 from warrener.values.problems import meant
@@ -29,9 +29,9 @@ _KIND = re.compile(r"(?P<kind>[a-z0-9-]+)(?::(?P<least>\d{1,6})(?:-(?P<most>\d{1
 Run = Callable[[Settings, Broker, Several], Awaitable[None]]
 
 
-def read_kinds(text: str, apps: Sequence[str]) -> dict[str, Bounds]:
+def read_kinds(text: str, apps: Sequence[str]) -> dict[str, SlotBounds]:
     """Read `env,stage:1-4,job:2` and the lanes of apps; raises InvalidSettings."""
-    lanes: dict[str, Bounds] = {}
+    lanes: dict[str, SlotBounds] = {}
     for part in filter(None, (word.strip() for word in text.split(","))):
         match = _KIND.fullmatch(part)
         if match is None:
@@ -49,21 +49,21 @@ def read_kinds(text: str, apps: Sequence[str]) -> dict[str, Bounds]:
         if lane in lanes:
             raise InvalidSettings(f"--kinds: {kind} is there twice")
         lanes[lane] = _bounds(match["least"], match["most"])
-    lanes |= {of_app(app): Bounds() for app in apps if of_app(app) not in lanes}
+    lanes |= {of_app(app): SlotBounds() for app in apps if of_app(app) not in lanes}
     if not lanes:
         raise InvalidSettings(f"--kinds: name a kind at least, for example --kinds {DEFAULT}")
     return lanes
 
 
-def _slots(settings: Settings, lanes: Mapping[str, Bounds]) -> int:
+def _slots(settings: Settings, lanes: Mapping[str, SlotBounds]) -> int:
     """Return the slots of the whole process: the set number, or enough for every kind."""
     least = sum(bounds.least for bounds in lanes.values())
     return settings.slots if "slots" in settings.model_fields_set else max(settings.slots, least)
 
 
-def _bounds(least: str | None, most: str | None) -> Bounds:
-    usual = Bounds()
-    return Bounds(usual.least if least is None else int(least), usual.most if most is None else int(most))
+def _bounds(least: str | None, most: str | None) -> SlotBounds:
+    usual = SlotBounds()
+    return SlotBounds(usual.least if least is None else int(least), usual.most if most is None else int(most))
 
 
 def make_worker(kinds: str, app: Sequence[str], settle: timedelta, settings: Settings) -> Callable[[], Awaitable[None]]:

@@ -11,7 +11,7 @@ from warrener.errors import Refused
 from warrener.values.problems import in_words, join, meant
 
 
-class Unreadable(Refused):
+class UnreadableRequest(Refused):
     """A request with fields that break the contract."""
 
     status = 422
@@ -21,21 +21,23 @@ class Unreadable(Refused):
         super().__init__("\n".join(self.problems))
 
     @staticmethod
-    def of(error: ValidationError, model: type[BaseModel]) -> Unreadable:
+    def of(error: ValidationError, model: type[BaseModel]) -> UnreadableRequest:
         """Return the problems of a body that should fit a model."""
         return unreadable(error.errors(include_url=False), "body", list(model.model_fields))
 
 
-class NoJson(Unreadable):
+class NoJson(UnreadableRequest):
     """A body that is no JSON at all."""
 
     status = 400
 
 
-def unreadable(found: Sequence[Mapping[str, Any]], source: str, known: Sequence[str]) -> Unreadable:
+def unreadable(found: Sequence[Mapping[str, Any]], source: str, known: Sequence[str]) -> UnreadableRequest:
     """Make one refusal of pydantic's findings in a `body` or `query`; `known` are the valid fields."""
     broken = any(one["type"] == "json_invalid" or (one["type"] == "missing" and not one["loc"]) for one in found)
-    return (NoJson if broken else Unreadable)(list(dict.fromkeys(_sentence(one, source, known) for one in found)))
+    return (NoJson if broken else UnreadableRequest)(
+        list(dict.fromkeys(_sentence(one, source, known) for one in found))
+    )
 
 
 def _sentence(found: Mapping[str, Any], source: str, known: Sequence[str]) -> str:

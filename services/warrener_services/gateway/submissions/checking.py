@@ -27,7 +27,7 @@ from warrener.workflows.reading.yaml import read_workflow
 from warrener.workflows.submission import Planner, definition_row, make_run
 from warrener.workflows.targets_file.described import NOTHING, Described
 from warrener.workflows.targets_file.fitting import fitted, wrong_within
-from warrener_services.gateway.door.unreadable import NoJson, Unreadable
+from warrener_services.gateway.door.unreadable import NoJson, UnreadableRequest
 
 _rng = SystemRandom()
 
@@ -47,7 +47,7 @@ class Checked:
     """Why new runs are refused: their targets do not take them. Runs that are there already were planned before."""
 
 
-Refusal = tuple[type[InvalidWorkflow | Unreadable], Sequence[str]]
+Refusal = tuple[type[InvalidWorkflow | UnreadableRequest], Sequence[str]]
 """The parts of an error, because such errors do not travel between processes."""
 
 
@@ -58,7 +58,7 @@ def check(body: bytes, now: datetime, shards: int, project: str, described: Desc
     try:
         asked = Submission.model_validate_json(body)
     except ValidationError as error:
-        raise Unreadable.of(error, Submission) from None
+        raise UnreadableRequest.of(error, Submission) from None
     definition = _definition(asked.workflow)
     wanted = _wanted(asked)
     planner = Planner(definition)
@@ -133,6 +133,6 @@ def main() -> None:
     try:
         body, described = pickle.load(sys.stdin.buffer)  # noqa: S301 - the gateway has written it
         found = check(body, datetime.fromisoformat(moment), int(shards), project, described)
-    except (InvalidWorkflow, Unreadable) as error:
+    except (InvalidWorkflow, UnreadableRequest) as error:
         found = type(error), error.problems
     pickle.dump(found, sys.stdout.buffer)

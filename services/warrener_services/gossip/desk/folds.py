@@ -22,7 +22,7 @@ from warrener.rules.alerts import Alert, AlertKind, Severity
 from warrener.store.alerts import AlertRow, Letter, Sorted
 from warrener.values.json_text import compact
 
-from .routes import Way
+from .routes import AlertWay
 
 NAMED = 12
 """How many alerts a letter tells in full; it only counts the others."""
@@ -103,7 +103,7 @@ def sort_out(rows: Sequence[AlertRow], latest: Mapping[str, AlertRow]) -> tuple[
     return done, news
 
 
-def fold_of(alert: Alert, way: Way) -> str:
+def fold_of(alert: Alert, way: AlertWay) -> str:
     """Return the fold of an alert: its severity and its quiet hours; a test stands alone."""
     if alert.kind == AlertKind.TEST:
         return f"{_TEST}{alert.subject}"
@@ -112,7 +112,7 @@ def fold_of(alert: Alert, way: Way) -> str:
 
 def fold(
     news: Iterable[News],
-    ways: Callable[[Alert], Sequence[Way]],
+    ways: Callable[[Alert], Sequence[AlertWay]],
     latest: Mapping[tuple[str, str], Letter],
     now: datetime,
     new_token: Callable[[], str],
@@ -130,7 +130,7 @@ def fold(
 
 
 def _open(
-    last: Letter | None, key: tuple[str, str], way: Way, now: datetime, new_token: Callable[[], str]
+    last: Letter | None, key: tuple[str, str], way: AlertWay, now: datetime, new_token: Callable[[], str]
 ) -> tuple[Letter, LetterContent]:
     if last is not None and not last.sealed and last.ended_at is None:
         with suppress(ValueError):  # an unreadable letter gets no additions
@@ -143,7 +143,7 @@ def _open(
     return letter, LetterContent()
 
 
-def when(last: Letter | None, fold: str, way: Way, now: datetime) -> tuple[datetime, timedelta]:
+def when(last: Letter | None, fold: str, way: AlertWay, now: datetime) -> tuple[datetime, timedelta]:
     """Return when the letter after `last` is due, and how long later alerts are gathered."""
     urgent = fold == Severity.CRITICAL
     first, most = (min(URGENT_SPAN, way.window), way.window) if urgent else (way.window, _MOST_WINDOWS * way.window)

@@ -121,7 +121,7 @@ class RoutesFile(BaseModel):
 
 
 @dataclass(frozen=True, slots=True)
-class Way:
+class AlertWay:
     """The way of an alert to one destination.
 
     `window`: how long later alerts are gathered. `quiet`: the quiet hours of each route that leads there; it is quiet
@@ -144,9 +144,9 @@ class Way:
         text = " ".join(sorted({repr(hours) for hours in self.quiet}))
         return hashlib.blake2b(text.encode(), digest_size=4).hexdigest()
 
-    def beside(self, other: Way) -> Way:
+    def beside(self, other: AlertWay) -> AlertWay:
         """Return the way of an alert that takes both, to the same destination."""
-        return Way(self.destination, min(self.window, other.window), self.quiet + other.quiet)
+        return AlertWay(self.destination, min(self.window, other.window), self.quiet + other.quiet)
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,18 +158,18 @@ class Routes:
     window: Callable[[], timedelta] = lambda: timedelta(minutes=5)
     """How long alerts are gathered now on a route that does not say it."""
 
-    def ways(self, alert: Alert) -> list[Way]:
+    def ways(self, alert: Alert) -> list[AlertWay]:
         """Return the ways of an alert. Each destination gets it once."""
         if alert.kind == AlertKind.TEST:
-            return [Way(destination, self.window()) for destination in self.destinations]
+            return [AlertWay(destination, self.window()) for destination in self.destinations]
         taking = [route for route in self.routes if route.takes(alert)]
         if not taking and self.otherwise is not None:
             taking = [self.otherwise]
-        ways: dict[str, Way] = {}
+        ways: dict[str, AlertWay] = {}
         for route in taking:
             quiet = () if alert.severity is Severity.CRITICAL else route.quiet
             for destination in route.destinations:
-                way = Way(destination, route.window or self.window(), (quiet,))
+                way = AlertWay(destination, route.window or self.window(), (quiet,))
                 ways[destination] = ways[destination].beside(way) if destination in ways else way
         return list(ways.values())
 

@@ -15,7 +15,7 @@ from warrener.store.alerts import AlertRow, Letter
 from .channels import Channels, again_after
 from .folds import LetterContent, News
 from .letter_text import ToldLetter
-from .routes import Routes, Way
+from .routes import AlertWay, Routes
 
 log = structlog.get_logger(__name__)
 
@@ -46,7 +46,7 @@ class DirectLetters:
                 if one.told_of != since and now >= one.not_before:
                     tasks.create_task(self._tell(one, way, self._letter(alert, since, way), now))
 
-    async def _tell(self, one: _Destination, way: Way, told: ToldLetter, now: datetime) -> None:
+    async def _tell(self, one: _Destination, way: AlertWay, told: ToldLetter, now: datetime) -> None:
         result = await self._channels.send(told)
         log.warning("a letter of alerts, without the database", to=way.destination, outcome=result.outcome)
         if result.verdict == "again":
@@ -55,7 +55,7 @@ class DirectLetters:
         else:
             one.told_of, one.not_before, one.tries = told.letter.opened_at, now + way.window, 0
 
-    def _letter(self, alert: Alert, since: datetime, way: Way) -> ToldLetter:
+    def _letter(self, alert: Alert, since: datetime, way: AlertWay) -> ToldLetter:
         row = AlertRow(0, alert, since, alert.episode)
         content = LetterContent()
         content.add(News(row, over=False))

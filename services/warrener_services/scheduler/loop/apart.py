@@ -24,7 +24,7 @@ class EndedEarly(Exception):
     """Not all parts have come."""
 
 
-class Source(Protocol):
+class Matter(Protocol):
     """What is to be thought through."""
 
     def read(self, tx: Transaction) -> Iterable[Part]:
@@ -32,7 +32,7 @@ class Source(Protocol):
         ...
 
 
-Apart = Callable[[Source], AbstractAsyncContextManager[AsyncIterator[Part]]]
+Apart = Callable[[Matter], AbstractAsyncContextManager[AsyncIterator[Part]]]
 """Thinks, and yields the parts as they are ready. Raises EndedEarly."""
 
 
@@ -40,7 +40,7 @@ def by(store: Store) -> Apart:
     """Think within this process; the ticks wait meanwhile."""
 
     @asynccontextmanager
-    async def apart(source: Source) -> AsyncIterator[AsyncIterator[Part]]:
+    async def apart(source: Matter) -> AsyncIterator[AsyncIterator[Part]]:
         try:
             parts = await store.read(source.read)
         except (Unavailable, Fenced):
@@ -56,7 +56,7 @@ def in_own_process(store_url: str) -> Apart:
     """Think in a process for each source."""
 
     @asynccontextmanager
-    async def apart(source: Source) -> AsyncIterator[AsyncIterator[Part]]:
+    async def apart(source: Matter) -> AsyncIterator[AsyncIterator[Part]]:
         pipe = asyncio.subprocess.PIPE
         process = await asyncio.create_subprocess_exec(sys.executable, "-c", _PROGRAM, stdin=pipe, stdout=pipe)
         assert process.stdin is not None
@@ -103,7 +103,7 @@ def main() -> None:
     sys.stdout.buffer.write(bytes(_LENGTH_BYTES))
 
 
-async def _read(store_url: str, source: Source) -> Iterable[Part]:
+async def _read(store_url: str, source: Matter) -> Iterable[Part]:
     async with open_store(store_url) as store:
         # Like a tick: PostgreSQL would end a transaction in which so much is thought between its statements.
         return await store.apply(lambda tx: (source.read(tx), Changes()))

@@ -9,16 +9,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.rules.fleet.slot_shifts import Bounds, Want, divide, first_division, wrong_bounds
+from warrener.rules.fleet.slot_shifts import SlotBounds, Want, divide, first_division, wrong_bounds
 
-LANES = {"env": Bounds(), "stage": Bounds(), "job": Bounds()}
+LANES = {"env": SlotBounds(), "stage": SlotBounds(), "job": SlotBounds()}
 NAMES = ["env", "stage", "job", "call.app"]
 
 
 @st.composite
-def cases(draw: st.DrawFn) -> tuple[dict[str, int], dict[str, Bounds], dict[str, Want]]:
+def cases(draw: st.DrawFn) -> tuple[dict[str, int], dict[str, SlotBounds], dict[str, Want]]:
     names = NAMES[: draw(st.integers(1, 4))]
-    lanes = {name: Bounds(least := draw(st.integers(0, 4)), least + draw(st.integers(0, 12))) for name in names}
+    lanes = {name: SlotBounds(least := draw(st.integers(0, 4)), least + draw(st.integers(0, 12))) for name in names}
     held = {name: draw(st.integers(bounds.least, bounds.most)) for name, bounds in lanes.items()}
     want = st.builds(Want, wanted=st.integers(0, 60), slots=st.integers(0, 40), heaviest=st.integers(1, 8))
     return held, lanes, {name: draw(want) for name in draw(st.sets(st.sampled_from(names)))}
@@ -54,24 +54,24 @@ def test_lanes_with_backlogs_share_by_them() -> None:
 
 
 def test_a_lane_never_has_more_than_its_most() -> None:
-    lanes = {"env": Bounds(1, 8), "job": Bounds(1, 5)}
+    lanes = {"env": SlotBounds(1, 8), "job": SlotBounds(1, 5)}
     assert divide({"env": 4, "job": 4}, lanes, wanting(job=100)) == {"env": 3, "job": 5}
 
 
 def test_a_lane_may_be_left_without_a_slot_and_gets_one_back() -> None:
-    lanes = {"env": Bounds(0), "job": Bounds(0)}
+    lanes = {"env": SlotBounds(0), "job": SlotBounds(0)}
     assert divide({"env": 4, "job": 4}, lanes, wanting(job=100)) == {"env": 0, "job": 8}
     assert divide({"env": 0, "job": 8}, lanes, wanting(job=100, env=1)) == {"env": 1, "job": 7}
 
 
 def test_a_heavy_task_gets_room_however_much_others_want() -> None:
     wants = {"env": Want(200), "job": Want(4, heaviest=4)}
-    assert divide({"env": 6, "job": 2}, {"env": Bounds(), "job": Bounds()}, wants) == {"env": 4, "job": 4}
+    assert divide({"env": 6, "job": 2}, {"env": SlotBounds(), "job": SlotBounds()}, wants) == {"env": 4, "job": 4}
 
 
 def test_each_of_many_workers_moves_its_part() -> None:
     wants = {"env": Want(0, slots=40), "job": Want(20, slots=10)}
-    lanes = {"env": Bounds(), "job": Bounds()}
+    lanes = {"env": SlotBounds(), "job": SlotBounds()}
     assert divide({"env": 4, "job": 1}, lanes, wants) == {"env": 3, "job": 2}  # ten more are wanted, this is a tenth
     wants = {"env": Want(0, slots=40), "job": Want(15, slots=10)}
     assert divide({"env": 4, "job": 1}, lanes, wants, chance=0.4) == {"env": 4, "job": 1}
@@ -80,11 +80,13 @@ def test_each_of_many_workers_moves_its_part() -> None:
 
 def test_other_workers_of_a_lane_count() -> None:
     held = {"env": 2, "job": 2}
-    assert divide(held, {"env": Bounds(), "job": Bounds()}, {"job": Want(50, slots=100)}) == held
+    assert divide(held, {"env": SlotBounds(), "job": SlotBounds()}, {"job": Want(50, slots=100)}) == held
 
 
 @given(cases())
-def test_the_sum_is_the_budget_and_bounds_hold(case: tuple[dict[str, int], dict[str, Bounds], dict[str, Want]]) -> None:
+def test_the_sum_is_the_budget_and_bounds_hold(
+    case: tuple[dict[str, int], dict[str, SlotBounds], dict[str, Want]],
+) -> None:
     held, lanes, wants = case
     divided = divide(held, lanes, wants)
     assert sum(divided.values()) == sum(held.values())
@@ -93,7 +95,7 @@ def test_the_sum_is_the_budget_and_bounds_hold(case: tuple[dict[str, int], dict[
 
 @given(cases())
 def test_under_constant_demand_it_comes_to_rest_after_one_division(
-    case: tuple[dict[str, int], dict[str, Bounds], dict[str, Want]],
+    case: tuple[dict[str, int], dict[str, SlotBounds], dict[str, Want]],
 ) -> None:
     held, lanes, wants = case
     divided = divide(held, lanes, alone(held, wants))
@@ -102,7 +104,7 @@ def test_under_constant_demand_it_comes_to_rest_after_one_division(
 
 @given(cases())
 def test_nobody_gives_who_then_lacks_as_much_as_the_taker_did(
-    case: tuple[dict[str, int], dict[str, Bounds], dict[str, Want]],
+    case: tuple[dict[str, int], dict[str, SlotBounds], dict[str, Want]],
 ) -> None:
     held, lanes, wants = case
     light = {lane: replace(want, heaviest=1) for lane, want in alone(held, wants).items()}
@@ -130,7 +132,7 @@ def test_a_fleet_of_many_comes_to_rest(rng: Random, workers: int, wanted: dict[s
 
 @given(cases(), st.integers(0, 60))
 def test_the_first_division_keeps_the_bounds_that_can_be_kept(
-    case: tuple[dict[str, int], dict[str, Bounds], dict[str, Want]], budget: int
+    case: tuple[dict[str, int], dict[str, SlotBounds], dict[str, Want]], budget: int
 ) -> None:
     _, lanes, _ = case
     wrong = wrong_bounds(lanes, budget)
@@ -147,11 +149,12 @@ def test_the_first_division_keeps_the_bounds_that_can_be_kept(
     [(4, None), (3, "at least 4 slots together, of 3;"), (6, None), (7, "at most 6 slots together, of 7;")],
 )
 def test_bounds_may_use_all_of_a_budget(budget: int, says: str | None) -> None:
-    wrong = wrong_bounds({"env": Bounds(2, 3), "job": Bounds(2, 3)}, budget)
+    wrong = wrong_bounds({"env": SlotBounds(2, 3), "job": SlotBounds(2, 3)}, budget)
     assert wrong is None if says is None else says in (wrong or "")
 
 
 def test_bounds_that_were_swapped_are_named() -> None:
     assert (
-        wrong_bounds({"env": Bounds(), "job": Bounds(3, 2)}, 4) == "job has at least 3 slots and at most 2; swap them"
+        wrong_bounds({"env": SlotBounds(), "job": SlotBounds(3, 2)}, 4)
+        == "job has at least 3 slots and at most 2; swap them"
     )

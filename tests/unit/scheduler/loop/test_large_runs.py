@@ -11,12 +11,12 @@ from waiting import until
 from warrener.clock import SystemClock
 from warrener.ids import RunId
 from warrener_services.scheduler.book.growths import Growth, Part
-from warrener_services.scheduler.loop.apart import EndedEarly, Source
+from warrener_services.scheduler.loop.apart import EndedEarly, Matter
 from warrener_services.scheduler.loop.large_runs import LargeRuns
 
 
 @asynccontextmanager
-async def dying(_: Source) -> AsyncIterator[AsyncIterator[Part]]:
+async def dying(_: Matter) -> AsyncIterator[AsyncIterator[Part]]:
     raise EndedEarly("it was killed")
     yield
 

@@ -26,17 +26,17 @@ _CORNERS = {
 _FEW = 3
 
 
-class Row(NamedTuple):
+class GraphLine(NamedTuple):
     """A line of the drawing: its columns, and the tasks in it. Lines that only connect have none."""
 
     columns: str
     tasks: tuple[str, ...] = ()
 
 
-TOO_WIDE = Row("…")
+TOO_WIDE = GraphLine("…")
 
 
-def draw(tasks: Sequence[str], edges: Iterable[tuple[str, str]], *, widest: int = 40) -> Iterator[Row]:
+def draw(tasks: Sequence[str], edges: Iterable[tuple[str, str]], *, widest: int = 40) -> Iterator[GraphLine]:
     """Draw tasks, each below those that it needs; `edges` lead from a task to one that needs it.
 
     More than three tasks that stand between the same ones share a line. Where more than `widest` columns would stand
@@ -48,14 +48,14 @@ def draw(tasks: Sequence[str], edges: Iterable[tuple[str, str]], *, widest: int 
         sign = TASK if name in columns else FIRST
         at = _column_for(name, columns)
         signs = (sign if n == at else "│" if one else " " for n, one in enumerate(columns))
-        yield Row("".join(f"{one} " for one in signs), groups[name])
+        yield GraphLine("".join(f"{one} " for one in signs), groups[name])
         if len(columns) + len({*following[name]} - {*columns}) > widest:
             yield TOO_WIDE
             return
         before, columns[at] = [*columns], None
         leads_to = {_column_for(one, columns, at) for one in following[name]}
         if leads_to - {at}:
-            yield Row(_connected(before, columns, at, leads_to))
+            yield GraphLine(_connected(before, columns, at, leads_to))
         while columns and columns[-1] is None:
             columns.pop()
 

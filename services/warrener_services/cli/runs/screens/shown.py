@@ -31,7 +31,7 @@ from warrener_services.cli.screen import (
     state_text,
 )
 
-from .graph import TOO_WIDE, Row, draw
+from .graph import TOO_WIDE, GraphLine, draw
 from .usage_text import how_far, used_text
 
 SHOWN_TASKS = 200
@@ -108,7 +108,9 @@ def show_graph(run: RunDetail, needs: list[NeedView]) -> None:
         console().print(Text.assemble(row.columns, *_named(row, tasks, conditions)))
 
 
-def _named(row: Row, tasks: Mapping[str, TaskView], conditions: Mapping[str, Sequence[str]]) -> Iterator[str | Text]:
+def _named(
+    row: GraphLine, tasks: Mapping[str, TaskView], conditions: Mapping[str, Sequence[str]]
+) -> Iterator[str | Text]:
     if len(row.tasks) > 1:
         states = Counter(tasks[name].state.value.replace("_", " ") for name in row.tasks)
         yield f"{one_line(row.tasks[0])} … {one_line(row.tasks[-1])}  "

@@ -12,7 +12,7 @@ from warrener.messages.hints import Members
 from warrener.runs import site_name
 
 from .folders import SiteFolders
-from .restraints import Restraints
+from .restraints import KnownRestraints
 from .twins import Doubles
 from .workers import KnownWorker
 
@@ -50,7 +50,7 @@ class Fleet:
         self._closed: set[str] = set()
         self._open_hosts: dict[Lane, set[str]] = {}
         self._reckoned_at: datetime | None = None
-        self.restraints = Restraints()
+        self.restraints = KnownRestraints()
         self.folders = SiteFolders()
         self.doubles = Doubles()
 

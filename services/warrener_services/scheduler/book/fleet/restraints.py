@@ -20,7 +20,7 @@ from .workers import NONE, KnownWorker
 
 
 @dataclass(slots=True)
-class Restraints:
+class KnownRestraints:
     """Drains by kind and name, penalties by host, as they were at the last look."""
 
     drains: dict[tuple[str, str], Drain] = field(default_factory=dict)
