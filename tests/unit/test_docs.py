@@ -39,7 +39,7 @@ def _examples(language: str) -> list[ParameterSet]:
         pytest.param(text, id=f"{page.relative_to(ROOT)}-{number}")
         for page in PAGES
         for number, (said, text) in enumerate(_BLOCK.findall(page.read_text()))
-        if said == language and not text.startswith("routes:\n")  # of alerts: tests/unit/gossip/test_routes.py
+        if said == language and not text.startswith("routes:\n")  # of alerts: tests/unit/gossip/desk/test_routes.py
     ]
 
 

@@ -224,7 +224,7 @@ def test_what_is_wrong_with_a_setting_is_said(settings: dict, says: str) -> None
 
 # ── what the docs say ────────────────────────────────────────────────────────────────────────────────────────
 
-PAGE = (Path(__file__).parents[3] / "docs/alerts.md").read_text()
+PAGE = (Path(__file__).parents[4] / "docs/alerts.md").read_text()
 
 
 def test_the_routes_of_the_docs_can_be_read(tmp_path: Path) -> None:

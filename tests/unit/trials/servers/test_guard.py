@@ -12,7 +12,7 @@ import pytest
 from attempts import alive
 from waiting import until_now
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[4]
 PROGRAM = """
 import sys, time
 from pathlib import Path
