@@ -113,7 +113,7 @@ class Job:
     resources: Resources = AS_THEY_COME
     """The resources that it may use. A target holds the job to those that it can."""
     options: Mapping[str, str] = field(default_factory=dict)
-    """What it chooses of its batch system, such as a partition. A target without one refuses the job."""
+    """Its options for a batch system, such as a partition. A target without one refuses the job."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -38,7 +38,7 @@ _CANNOT_SHARE = frozenset({errno.EXDEV, errno.EINVAL, errno.ENOSYS, errno.EOPNOT
 _MOST_KNOWN = 100_000
 
 Stamp = tuple[int, int, int, int, int]
-"""What a file system says of a file, and would not say of it after a change."""
+"""The facts of a file that its file system changes with each change of it."""
 
 
 def found(folder: Path, names: Iterable[str]) -> Mapping[str, JobFile]:

@@ -14,7 +14,7 @@ What = Literal[
     "cancel", "retry", "rerun", "skip", "pause", "resume", "approve", "reject", "halt", "change", "add", "rescue",
     "release",
 ]  # fmt: skip
-"""What is wanted of a run. People want neither `halt` nor `release`: schedulers ask for these themselves."""
+"""The kinds of intents. People want neither `halt` nor `release`: schedulers ask for these themselves."""
 
 
 @dataclass(frozen=True, slots=True)

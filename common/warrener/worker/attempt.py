@@ -88,7 +88,7 @@ class Work:
     interrupted: bool = False
     """Its task was cancelled on purpose, for the assignment's reason to stop."""
     timer: asyncio.TimerHandle | None = None
-    """What ends it when its timeout is over."""
+    """The timer ends it when its timeout is over."""
     timed_out: bool = False
     ending: Ending | None = None
     over: bool = False

@@ -1,4 +1,4 @@
-"""What a job asks of its target: `resources: {cpus: 4, memory: 8GiB, time: 2h}`, and `options: {partition: gpu}`."""
+"""A job's demands on its target: `resources: {cpus: 4, memory: 8GiB, time: 2h}`, and `options: {partition: gpu}`."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def _options(value: dict[str, str]) -> dict[str, str]:
 
 
 Options = Annotated[dict[str, str], AfterValidator(_options)]
-"""What a job chooses of its batch system."""
+"""The options of a job for its batch system."""
 
 
 def _size(value: Any) -> Any:

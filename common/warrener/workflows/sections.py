@@ -307,7 +307,7 @@ def _target_name(value: str) -> str:
 
 
 class SetupSection(Section):
-    """What happens before each command of a job: lines of shell, and then modules that are loaded."""
+    """The steps before each command of a job: lines of shell, and then modules that are loaded."""
 
     init: tuple[str, ...] = ()
     modules: tuple[str, ...] = ()

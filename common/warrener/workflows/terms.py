@@ -21,7 +21,7 @@ class JobTerms(NamedTuple):
 
     target: str
     command: Sequence[str] = ()
-    """What stands for the program that the job names."""
+    """The command that stands for the program that the job names."""
     init: Sequence[str] = ()
     modules: Sequence[str] = ()
     defaults: Mapping[str, float] = {}

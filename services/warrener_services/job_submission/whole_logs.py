@@ -25,7 +25,7 @@ MOST_BYTES: Final = 128 * 1024 * 1024
 ALL_BYTES: Final = 2 * 1024 * 1024 * 1024
 """The most bytes of all logs at a site; beyond that the oldest go."""
 _MARK_BYTES: Final = 50
-"""What a piece takes besides its data: the host of a job could tell of empty ones without end."""
+"""The bytes of a piece besides its data: the host of a job could tell of empty ones without end."""
 _PAGE: Final = 64 * 1024
 _MARKS: Final = {"stdout": b"o", "stderr": b"e"}
 _STREAMS: Final[dict[bytes, Literal["stdout", "stderr"]]] = {b"o": "stdout", b"e": "stderr"}

@@ -1,4 +1,4 @@
-"""What happens to attempts on their nodes: a file for each event, in one folder for all of them.
+"""News of attempts from their nodes: a file for each event, in one folder for all of them.
 
     news/<attempt>.begun    a member has taken the attempt
     news/<attempt>.ended    its runner has told the end

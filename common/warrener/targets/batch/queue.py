@@ -34,7 +34,7 @@ class BatchQueue:
         self.answers = 0
         """How often it has answered, or not."""
         self._past: dict[str, Sequence[Row]] = {}
-        """What the history says of each batch, until the next question for what is there."""
+        """The rows of each batch in the history, until the next answer."""
         self._ask_at_s = 0.0
         self._asking: asyncio.Task[None] | None = None
 

@@ -28,7 +28,7 @@ class Owner(NamedTuple):
 
 
 class Signs(NamedTuple):
-    """What the files of an attempt say. `asks`: its member waits for secrets; `told`: it was told to end.
+    """An attempt, by its files. `asks`: its member waits for secrets; `told`: it was told to end.
 
     `owner` is None for an attempt that has begun, and whose job has damaged that file. `shown` changes as long as its
     runner lives.

@@ -35,15 +35,15 @@ class Question(Generic[T]):
     argv: Sequence[str]
     read: Callable[[Answer], T]
     given: str = ""
-    """What comes on its standard input."""
+    """Its standard input."""
     within_s: float = 60.0
     costs: Literal["", "look", "act"] = ""
-    """What it costs the system's controller, which has a budget for looks and one for acts."""
+    """Its cost for the system's controller, which has a budget for looks and one for acts."""
 
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """What is submitted at once. `folder` has its files, `command` is the line of shell that runs a member.
+    """Members that are submitted at once. `folder` has their files; the line of shell `command` runs one.
 
     `asks` are the lines by which it asks for resources, as `asks_for` of its system writes them.
     """
@@ -101,7 +101,7 @@ PENDING: Final[frozenset[Phase]] = frozenset({"waiting", "held", "never"})
 
 
 class Row(NamedTuple):
-    """What a batch system says of a member. `word` is its own word for the state.
+    """A member, as its batch system describes it. `word` is the system's own word for the state.
 
     One that is `held` waits for a person, and one that is `never` will not start as it is.
     """
@@ -114,7 +114,7 @@ class Row(NamedTuple):
     reason: str = ""
     node: str = ""
     ended_by: EndedBy = ""
-    """What ended it, or keeps it from beginning, as the batch system knows; its exit codes are not to be trusted."""
+    """The cause of its end, or of its failure to begin. The exit codes of a batch system are not to be trusted."""
     folder: str = ""
     """The folder of its batch, where it begins; a history does not tell it."""
 

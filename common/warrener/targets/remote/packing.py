@@ -48,7 +48,7 @@ sys.path.insert(0, str(place))
 from warrener.targets.remote.serve import main
 main(said)
 """
-"""What the other Python runs: it takes the program in, if it is new, and becomes it."""
+"""The code that the other Python runs: it takes the program in, if it is new, and becomes it."""
 
 
 @cache

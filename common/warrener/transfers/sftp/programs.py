@@ -25,7 +25,7 @@ _LINE: Final = re.compile(rb"(\\?)([0-9a-f]{64}) [ *](.+)")
 _LONGEST_NAME: Final = 2
 """A character of a name has so many in the answer at most: backslashes are doubled."""
 _NOISE_BYTES: Final = 64 * 1024
-"""What the start files of the account may print besides."""
+"""The start files of the account may print so much besides."""
 _SUM_BYTES: Final = 70
 _PIECE_BYTES: Final = 64 * 1024
 _PIECE_WITHIN_S: Final = 3_600.0

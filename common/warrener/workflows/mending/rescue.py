@@ -202,7 +202,7 @@ def _take(n: int, edges: Sequence[Sequence[int]], among: set[int]) -> Iterator[i
 
 
 class _Files(NamedTuple):
-    """What a task says that it does in the folder of its run. `shares`: a job that works there, and names no files."""
+    """The files that a task names in the folder of its run. `shares`: a job that works there, and names no files."""
 
     reads: bool = False
     writes: bool = False

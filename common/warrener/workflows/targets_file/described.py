@@ -77,7 +77,7 @@ class TargetFields(Written):
     """A target, as admins describe it."""
 
     defaults: AskedResources = AskedResources()
-    """What a job has that does not say it."""
+    """The resources of a job that names none."""
     largest: AskedResources = AskedResources()
     options: Annotated[dict[str, tuple[str, ...]], AfterValidator(_choices)] = Field(default={})
     """The options of its batch system that a job may choose, with their values."""

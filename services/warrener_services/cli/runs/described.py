@@ -1,4 +1,4 @@
-"""What a workflow names of its deployment, its targets and limits, checked by the gateway, if one answers."""
+"""The targets and limits that a workflow names, checked by the gateway, if one answers."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ from warrener.rules.limits import Portion, bound_of, uses_of
 
 @dataclass(slots=True)
 class OwnPortions:
-    """What one scheduler may take of each limit, by name."""
+    """One scheduler's portion of each limit, by name."""
 
     bounds: Mapping[str, int] = field(default_factory=dict)
     """The limits as people have set them, families among them."""
@@ -21,7 +21,7 @@ class OwnPortions:
     """Up to how much of each limit the attempts of this scheduler may use."""
     used: Counter[str] = field(default_factory=Counter)
     wanted: Counter[str] = field(default_factory=Counter)
-    """What the tasks wanted besides that waited for a limit at the last release."""
+    """The amounts that tasks waited for at the last release."""
     heaviest: dict[str, int] = field(default_factory=dict)
     """How much the heaviest of them takes."""
 

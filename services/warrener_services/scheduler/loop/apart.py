@@ -25,7 +25,7 @@ class EndedEarly(Exception):
 
 
 class Matter(Protocol):
-    """What is to be thought through."""
+    """A piece of work that is thought through apart from the ticks."""
 
     def read(self, tx: Transaction) -> Iterable[Part]:
         """Read what is needed, and return the parts."""

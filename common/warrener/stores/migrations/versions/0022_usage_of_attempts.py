@@ -1,4 +1,4 @@
-"""What attempts have used, and how far they came."""
+"""The usage and the progress of attempts."""
 
 import sqlalchemy as sa
 from alembic import op

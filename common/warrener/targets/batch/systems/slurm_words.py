@@ -31,7 +31,7 @@ ENDED_BY: Final[dict[str, EndedBy]] = {
     **dict.fromkeys(("PREEMPTED", "REVOKED", "RECONFIG_FAIL"), "the site"),
     **dict.fromkeys(("NODE_FAIL", "BOOT_FAIL", "LAUNCH_FAILED"), "its node"),
 }  # fmt: skip
-"""What has ended a job, by its state; the other ends are its own."""
+"""The cause of a job's end, by its state; the other ends are its own."""
 
 _NEVER_STARTS: Final = (
     ("partitiontimelimit maxwalldurationperjob",

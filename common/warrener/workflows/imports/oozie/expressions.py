@@ -35,7 +35,6 @@ _WORDS = {
 _BINDS = {
     "||": 1, "&&": 2, "==": 3, "!=": 3, "<": 4, ">": 4, "<=": 4, ">=": 4, "+": 5, "-": 5, "*": 6, "/": 6, "%": 6,
 }  # fmt: skip
-_UNARY = 7
 _LITERALS = {"true": "true", "false": "false"}
 _SIZES = {name: 1024**n for n, name in enumerate(("KB", "MB", "GB", "TB", "PB"), 1)}
 _OF_RUN = {"wf:id": "run.id", "wf:name": "run.workflow", "wf:user": "run.owner"}

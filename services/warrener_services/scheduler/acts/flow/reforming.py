@@ -1,4 +1,4 @@
-"""What a revision means for tasks that have begun, and are not over.
+"""The effect of a revision on tasks that have begun, and are not over.
 
 A map keeps its list. Its items take its new form if they have not begun, or run again. Every other task that waits, for
 a retry or for a run of its own, takes only the new priority and deadline.
