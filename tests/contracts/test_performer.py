@@ -249,7 +249,8 @@ def test_nothing_is_left_of_work_that_was_stopped(place: Place) -> None:
     place.play(scenario())
 
 
-def test_only_what_can_outlive_a_worker_is_left_by_one_that_stops(place: Place) -> None:
+@pytest.mark.parametrize("after_s", [0, 0.1], ids=["stopped at once", "stopped later"])
+def test_only_what_can_outlive_a_worker_is_left_by_one_that_stops(place: Place, after_s: float) -> None:
     async def scenario() -> None:
         performer = place.again()
         assignment, performing = await place.begun(performer)
@@ -266,7 +267,7 @@ def test_only_what_can_outlive_a_worker_is_left_by_one_that_stops(place: Place) 
         assert (again.ref, again.token, again.boot) == (assignment.ref, assignment.token, assignment.boot)
         again.stop = "cancelled"
         joined = asyncio.ensure_future(later.perform(again))
-        await asyncio.sleep(0.1)  # nothing tells when it has joined
+        await asyncio.sleep(after_s)
         joined.cancel()
         with pytest.raises(asyncio.CancelledError):
             await joined
