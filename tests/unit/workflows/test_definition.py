@@ -235,7 +235,7 @@ def test_all_problems_are_told_at_once():
         ({"stage": []}, "tasks.t.stage: must not be empty"),
         ({"stage": {"from": "a"}}, "tasks.t.stage: expected a list of {from: …, to: …}, got a mapping"),
         ({"stage": [{"from": "a", "to": "b"}]}, "tasks.t.stage[0]: from or to needs a scheme"),
-        ({"stage": [{"from": "https://a", "to": "s3://b"}]}, "by file:, http:, https:, sftp:, not s3:"),
+        ({"stage": [{"from": "https://a", "to": "gopher://b"}]}, "by file:, http:, https:, sftp:, not gopher:"),
         ({"stage": [{"from": "https://a", "to": "/etc/passwd"}]}, "must be a path below the run's folder"),
         ({"stage": [{"from": "../x", "to": "file:y"}]}, "must be a path below the run's folder"),
         ({"stage": [{"from": "https://a/x", "to": "sub/"}]}, "'sub/' names a folder: add the name of the file"),
