@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -46,7 +47,8 @@ def by_ssh(hosts: SshHosts, host: Host, python: str, said: Mapping[str, Any]) ->
             process = await hosts.begin(host, f"exec {shlex.quote(python)} {_COMMAND}")
         except (asyncssh.Error, TimeoutError) as error:
             raise Unavailable(f"{host[0]} runs no command for us: {plain_words(in_short(error))}") from error
-        process.stdin.write(b"%d\n" % len(START.encode()) + START.encode())
+        with suppress(BrokenPipeError):  # without a Python the command may have ended by now; the channel says so
+            process.stdin.write(b"%d\n" % len(START.encode()) + START.encode())
         channel = Channel(process.stdout, process.stdin, process.close)
         try:
             await channel.begin(said)

@@ -26,16 +26,17 @@ import io, json, os, pathlib, sys, tarfile
 asked, answer = sys.stdin.buffer, sys.stdout.buffer
 def say(word):
     answer.write({MARK!r} + word + b"\\n"); answer.flush()
+said = json.loads(asked.readline().decode())
 if sys.version_info < (3, 11):
     say(b"old %d.%d" % sys.version_info[:2]); sys.exit(1)
-said = json.loads(asked.readline())
 place = pathlib.Path(said["root"], "bin", said["digest"])
 try:
     if not place.exists():
         say(b"send")
+        program = asked.read(int(asked.readline()))
         new = place.with_name(".new-%d-%s" % (os.getpid(), said["digest"]))
         new.mkdir(mode=0o700, parents=True)
-        with tarfile.open(fileobj=io.BytesIO(asked.read(int(asked.readline())))) as packed:
+        with tarfile.open(fileobj=io.BytesIO(program)) as packed:
             packed.extractall(new)
         try:
             new.rename(place)
@@ -48,7 +49,10 @@ sys.path.insert(0, str(place))
 from warrener.targets.remote.serve import main
 main(said)
 """
-"""The code that the other Python runs: it takes the program in, if it is new, and becomes it."""
+"""The code that the other Python runs: it takes the program in, if it is new, and becomes it.
+
+It reads all that is sent before it gives up, or the sender would see a broken pipe in place of the reason.
+"""
 
 
 @cache
