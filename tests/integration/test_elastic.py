@@ -107,7 +107,7 @@ def test_what_runs_long_is_never_interrupted_by_a_shrink(place: Place, tmp_path:
     waits = {"job": {"argv": ["sh", "-c", 'until [ -e "$0" ]; do sleep 0.2; done', str(tmp_path / "shrunk")]}}
     long = place.client.submit({"workflow": "w", "tasks": {"t0": {**waits, "timeout": "3m"}}}, key="b").id
     place.pool(lambda pool: pool.running >= 2)
-    place.pool(lambda pool: pool.running == 1)
+    place.pool(lambda pool: pool.running + pool.leaving == 1)  # by an old heartbeat, its worker may have seemed idle
     (tmp_path / "shrunk").touch()
     assert place.client.run(run).wait(timeout=60).state == "succeeded"
     ended = place.client.run(long).wait(timeout=60)
