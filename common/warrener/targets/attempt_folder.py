@@ -64,10 +64,15 @@ def record_intent(
     makes after the end, if any. Without `sync`, the files are on disk only after `bring_to_disk`. Raises Fenced if
     another worker is the `keeper`.
     """
+    output = _own_output(folder)
+    said = _spec(job, output, groups) + as_records([*_looks(heeds_s, news, keeper), f"note={note}"])
     if folder.exists():
+        if not has_runner(folder):  # the earlier intent may be damaged
+            if keeper is not None:
+                keeper.check()
+            _write(folder, "spec", said, sync=True)
         return False  # the job may have changed its files since
     write_files(Path(job.folder), job.files)
-    output = _own_output(folder)
     new = folder.with_name(f".new-{secrets.token_hex(8)}")
     for made in (output.parent, new):
         if not made.parent.exists():
@@ -76,8 +81,6 @@ def record_intent(
     try:
         with entered(new) as inside:
             replace_regular(inside, "lease", _lease(job.lease_until_s))  # it ends with this boot of the host
-            more = [*_looks(heeds_s, news, keeper), f"note={note}"]
-            said = _spec(job, output, groups) + as_records(more)
             replace_regular(inside, "spec", said, sync=sync)  # one file, as each sync takes long
             if sync:
                 os.fsync(inside)
@@ -436,9 +439,9 @@ def _read(folder: Path, name: str, most: int = _SMALL_BYTES) -> bytes | None:
         return None
 
 
-def _write(folder: Path, name: str, data: bytes) -> None:
+def _write(folder: Path, name: str, data: bytes, *, sync: bool = False) -> None:
     with entered(folder) as inside:
-        replace_regular(inside, name, data)
+        replace_regular(inside, name, data, sync=sync)
 
 
 def last_words(folder: Path) -> str:

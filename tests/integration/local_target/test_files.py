@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from attempts import REF, carrying, command_of, end_of, is_lost, output_file, printed, shell, soon, start
+from attempts import REF, carrying, command_of, end_of, is_lost, mean_to_start, output_file, printed, shell, soon, start
 from waiting import until
 from warrener.ids import AttemptRef
 from warrener.target import Lost
@@ -94,6 +94,14 @@ class TestDamagedFiles:
         for one in (first, second):
             await target.end(one, "cancelled")
             await end_of(target, one)
+
+    @pytest.mark.parametrize("rubbish", [b"\xee\0", b"argv=fals"], ids=["no text", "another command"])
+    async def test_of_a_job_that_has_not_begun_are_written_anew(self, target, job, monkeypatch, rubbish):
+        await mean_to_start(target, job("true"), monkeypatch)
+        with (target.folder_of(REF) / "spec").open("r+b") as spec:
+            spec.write(rubbish)
+        ended = await end_of(target, await start(target, job("true")))
+        assert (ended.exit_code, ended.error) == (0, None)
 
 
 async def test_how_a_job_ended_is_told_though_the_disk_is_full(small_disk, tmp_path, job):
