@@ -247,6 +247,23 @@ class TestCancelled:
             assert await performing == told
         assert worker.said["stdout"] == "done\n"
 
+    async def test_a_job_that_ends_before_its_start_is_known_is_told(self, worker, monkeypatch):
+        awake, start = asyncio.Event(), local.LocalTarget.start
+
+        async def starts_and_sleeps(*given, **more):
+            started = await start(*given, **more)
+            await awake.wait()
+            return started
+
+        monkeypatch.setattr(local.LocalTarget, "start", starts_and_sleeps)
+        assignment = worker.assignment('echo 7 > "$WARRENER_OUTPUT"')
+        performing = asyncio.create_task(worker.performer.perform(assignment))
+        await until((worker.site.attempts / assignment.ref.file_name / "end.json").exists)
+        assignment.stop = "not yours"
+        performing.cancel()
+        awake.set()
+        assert await performing == 7
+
     async def test_a_stopping_worker_leaves_its_jobs_to_their_runners(self, worker):
         assignment = worker.assignment(f"echo one; {WAIT_FOR_GO}; echo two; exit 6")
         performing = asyncio.create_task(worker.performer.perform(assignment))

@@ -104,6 +104,7 @@ class JobPerformer:
         printed = JobLog(recorded, assignment, redaction)
         progress = JobProgress(recorded, assignment, redaction)
         try:
+            _heed_stop(assignment)
             ended = await self._follow(started, printed, progress)
         except asyncio.CancelledError:
             if assignment.stop is None:
@@ -196,7 +197,10 @@ class JobPerformer:
         return begun
 
     async def _begin(self, assignment: Assignment, job: Job) -> Started | Postponed:
-        """Ask the target to take the job. A cancellation waits until the answer is known."""
+        """Ask the target to take the job. A cancellation waits until the answer is known.
+
+        A job that is to stop is returned all the same, as it may have ended by itself.
+        """
         job = replace(job, lease_until_s=_lease_of(assignment))
         starting = asyncio.ensure_future(self._target.start(assignment.ref, job, note=self._note(assignment)))
         try:
@@ -207,7 +211,7 @@ class JobPerformer:
                 if isinstance(started, Started):
                     self._started[assignment.ref] = started
                     if assignment.stop is not None:
-                        await _uninterrupted(self._end(started, assignment.stop))
+                        return started
             raise
         if isinstance(started, Started):
             self._started[assignment.ref] = started
@@ -312,6 +316,12 @@ def _used(ended: Ended | Lost, job: Job) -> Used | None:
     if isinstance(ended, Lost) or ended.used is None:
         return None
     return Used(**ended.used._asdict(), asked=Asked(**job.resources._asdict()))
+
+
+def _heed_stop(assignment: Assignment) -> None:
+    """Raise the cancellation of a stop that came during the start of its job."""
+    if assignment.stop is not None:
+        raise asyncio.CancelledError
 
 
 def _is_of(worker: WorkerName, started: Started) -> bool:
