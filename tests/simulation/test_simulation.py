@@ -9,6 +9,7 @@ import os
 import signal
 import subprocess
 import sys
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -22,12 +23,19 @@ ENOUGH = 400
 _MEASURE = "COVERAGE_PROCESS_START"
 """Every line of a simulation runs many thousand times; measured, it takes twice as long and shows nothing new."""
 
+_WITH_A_RACING_CLOCK = """
+import itertools, runpy, time
+time.monotonic = itertools.count(1000.0, 1000.0).__next__
+runpy.run_module("simulation", run_name="__main__")
+"""
+"""The real clock of a machine that is far too busy: a replay must not depend on it."""
 
-def simulate(*arguments: object) -> subprocess.CompletedProcess[str]:
+
+def simulate(*arguments: object, program: Sequence[str] = ("-m", "simulation")) -> subprocess.CompletedProcess[str]:
     """Run the simulation as `scripts/simulate` does: the order of sets of text must not depend on the process."""
     tests = Path(__file__).parents[1]
     process = subprocess.Popen(
-        [sys.executable, "-m", "simulation", *map(str, arguments)],
+        [sys.executable, *program, *map(str, arguments)],
         env={name: value for name, value in os.environ.items() if name != _MEASURE}
         | {"PYTHONHASHSEED": "0", "PYTHONPATH": str(tests)},
         stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, start_new_session=True,
@@ -49,7 +57,7 @@ def test_every_promise_holds_under_every_fault():
 
 @pytest.mark.parametrize("seed", [7, 11])
 def test_a_seed_replays_step_by_step(seed):
-    once, again = simulate("--seed", seed), simulate("--seed", seed)
+    once, again = simulate("--seed", seed), simulate("--seed", seed, program=("-c", _WITH_A_RACING_CLOCK))
     assert "trace" in once.stdout, once.stderr
     assert once.stdout == again.stdout
 

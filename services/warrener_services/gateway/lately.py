@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable
 from typing import Generic, TypeVar
 
@@ -21,8 +20,9 @@ class Lately(Generic[T]):
 
     async def __call__(self, look: Callable[[], Awaitable[T]]) -> T:
         """Return the last answer while it holds; otherwise look."""
+        clock = asyncio.get_running_loop().time
         async with self._looking:
-            if self._known is None or time.monotonic() >= self._known[0]:
+            if self._known is None or clock() >= self._known[0]:
                 found = await look()
-                self._known = time.monotonic() + self._fresh_s(found), found
+                self._known = clock() + self._fresh_s(found), found
             return self._known[1]

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
@@ -52,7 +51,7 @@ class Intake:
     @property
     def is_refused(self) -> bool:
         """Whether the database refused the last submission: it may answer reads while its disk is full."""
-        return time.monotonic() < self._refused_s + _LATELY_S
+        return asyncio.get_running_loop().time() < self._refused_s + _LATELY_S
 
     async def keep_writing(self) -> None:
         """Commit the collected submissions, until cancelled."""
@@ -77,7 +76,7 @@ class Intake:
         try:
             answers = await self._commit(batch)
         except Unavailable as error:
-            self._refused_s = time.monotonic()
+            self._refused_s = asyncio.get_running_loop().time()
             _fail(batch, error)
         except Exception as error:  # noqa: BLE001 - whoever asked hears of it
             if len(batch) == 1:
