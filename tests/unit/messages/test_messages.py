@@ -64,6 +64,11 @@ def some(item: st.SearchStrategy[Any], least: int = 1) -> st.SearchStrategy[list
     return st.lists(item, min_size=least, max_size=3)
 
 
+def few(keys: st.SearchStrategy[str], values: st.SearchStrategy[Any]) -> st.SearchStrategy[dict[str, Any]]:
+    """Return mappings that stay within the bounds of every message."""
+    return st.dictionaries(keys, values, max_size=10)
+
+
 COUNTS = st.integers(0, 2**31 - 1)
 FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
     "submit/1": {"owner": NAMES, "workflow": BODIES, "runs": some(REQUESTS)},
@@ -113,14 +118,14 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
     },
     "wake/1": {"shards": some(st.integers(0, 1023), 0)},
     "demand/1": {
-        "scheduler": NAMES, "used": st.dictionaries(NAMES, COUNTS),
-        "lanes": st.dictionaries(
+        "scheduler": NAMES, "used": few(NAMES, COUNTS),
+        "lanes": few(
             TEXTS,
             st.fixed_dictionaries(
-                {"in_flight": COUNTS, "ready": COUNTS, "queued": COUNTS, "sites": st.dictionaries(NAMES, COUNTS)}
+                {"in_flight": COUNTS, "ready": COUNTS, "queued": COUNTS, "sites": few(NAMES, COUNTS)}
             ),
         ),
-        "slots": st.dictionaries(TEXTS, COUNTS),
+        "slots": few(TEXTS, COUNTS),
     },
     "elastic/1": {
         "who": TEXTS, "host": TEXTS, "pool": NAMES, "turn": TEXTS, "acting": st.booleans(), "lanes": some(TEXTS, 0),
@@ -130,7 +135,7 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
     "members/1": {
         "members": some(
             st.fixed_dictionaries(
-                {"name": TEXTS, "status": st.sampled_from(["alive", "failed"]), "tags": st.dictionaries(TEXTS, TEXTS)}
+                {"name": TEXTS, "status": st.sampled_from(["alive", "failed"]), "tags": few(TEXTS, TEXTS)}
             ),
             0,
         ),
