@@ -16,6 +16,7 @@ import signal
 import socket
 import subprocess
 import time
+from collections import deque
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
@@ -26,6 +27,8 @@ from .guard import guard
 
 HOST = "127.0.0.1"
 _POLL_S = 0.05
+_MOST_RESERVED = 100
+_reserved: deque[int] = deque()
 
 
 def end_with_all_that_was_started() -> None:
@@ -136,8 +139,11 @@ class Process:
     def wait_until(self, ready: Callable[[], bool], *, timeout_s: float = 60.0) -> None:
         """Wait until `ready` is true; FleetError, with the end of the log, if it ends or time runs out."""
         deadline = time.monotonic() + timeout_s
-        while not ready():
-            if not self.running:
+        while True:
+            ran = self.running  # asked first: its end may be what is waited for
+            if ready():
+                return
+            if not ran:
                 raise FleetError(f"{self.name} ended with {self.returncode} while starting; {self._last_words()}")
             if time.monotonic() > deadline:
                 raise FleetError(f"{self.name} was not ready within {timeout_s:g} s; {self._last_words()}")
@@ -245,9 +251,25 @@ def free_port() -> int:
     chance = random.SystemRandom()
     for _ in range(1000):
         port = chance.randrange(20_000, 32_000)
-        if _is_free(port, socket.SOCK_STREAM) and _is_free(port, socket.SOCK_DGRAM):
+        if _reserve(port) and _is_free(port, socket.SOCK_STREAM) and _is_free(port, socket.SOCK_DGRAM):
             return port
     raise FleetError(f"no free port between 20000 and 32000 on {HOST}")
+
+
+def _reserve(port: int) -> bool:
+    """Keep other trials of this host from choosing a port, as its server may take a minute to listen on it.
+
+    The name of an abstract socket is the reservation: it ends with this process, or after many later ones.
+    """
+    with socket.socket(socket.AF_UNIX) as name:
+        try:
+            name.bind(f"\0warrener-port-{port}")
+        except OSError:
+            return False
+        _reserved.append(name.detach())
+    if len(_reserved) > _MOST_RESERVED:
+        os.close(_reserved.popleft())
+    return True
 
 
 def _is_free(port: int, kind: socket.SocketKind) -> bool:
