@@ -4,7 +4,8 @@ site.py           the folders of a site
 regular.py        opening a file whose name may lead to a FIFO, a link or a device
 folder.py         files that name one another, all below one folder
 descriptors.py    locks that no forked process keeps
-gzip_members.py  compressed files that may be damaged in part
+gzip_members.py   compressed files that may be damaged in part
+removal.py        measuring and removing folders whose content jobs chose
 threads.py        blocking work with files, in a thread that is waited for
 trees.py          the files of jobs: found by names, described, copied
 """

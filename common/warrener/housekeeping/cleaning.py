@@ -11,6 +11,7 @@ from itertools import islice
 
 from warrener.environments.uses import UNMARKED, unused, uses_folder
 from warrener.files.regular import append_regular, entered
+from warrener.files.removal import Measured, Step, empty_aside, measure, set_aside
 from warrener.files.site import Site
 from warrener.housekeeping.leftovers import (
     Place,
@@ -20,7 +21,6 @@ from warrener.housekeeping.leftovers import (
     left_by_runs,
     run_folders,
 )
-from warrener.housekeeping.removal import Measured, Step, empty_aside, measure, set_aside
 from warrener.housekeeping.retention import FoundFolders, Going, Retention
 from warrener.ids import RunId
 from warrener.messages.run_ends import RunEnd

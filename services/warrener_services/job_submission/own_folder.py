@@ -24,8 +24,8 @@ from typing import NamedTuple
 
 from warrener.errors import Cause, TaskFailed
 from warrener.files.regular import entered, read_regular, replace_regular
+from warrener.files.removal import empty_aside, set_aside
 from warrener.files.trees import found, matching, parent, set_mode
-from warrener.housekeeping.removal import empty_aside, set_aside
 from warrener.ids import AttemptRef
 from warrener.runtime.crash import crash_point
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from warrener.files.removal import Measured, empty_aside, measure, set_aside
 from warrener.housekeeping.cleaning import Stopped
-from warrener.housekeeping.removal import Measured, empty_aside, measure, set_aside
 
 
 def nothing() -> None:
@@ -78,7 +78,7 @@ def test_folders_without_rights_go_too(tmp_path: Path) -> None:
     program = """
 import ctypes, os, sys
 from pathlib import Path
-from warrener.housekeeping.removal import empty_aside, set_aside
+from warrener.files.removal import empty_aside, set_aside
 top = Path(sys.argv[1])
 if os.getuid() == 0:  # whom no rights stop
     os.chown(top, 65534, 65534)
@@ -106,7 +106,7 @@ def test_a_mount_stays_with_what_is_in_it(tmp_path: Path) -> None:
     program = """
 import subprocess, sys
 from pathlib import Path
-from warrener.housekeeping.removal import empty_aside, set_aside
+from warrener.files.removal import empty_aside, set_aside
 top = Path(sys.argv[1])
 subprocess.run(["mount", "--bind", top / "precious", top / "runs/one/deep/mount"], check=True)
 set_aside(top / "runs", "one")

@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
+from warrener.files.removal import Measured, measure
 from warrener.housekeeping.cleaning import Stopped
-from warrener.housekeeping.removal import Measured, measure
 from warrener.settings import Settings
 from warrener.values.sizes import size_text
 
