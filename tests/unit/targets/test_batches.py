@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
+import errno
 from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -184,12 +185,24 @@ def test_only_a_batch_of_this_folder_counts_as_removed_and_none_while_the_folder
     assert BatchFolders(here).removed(waiting) == {gone}
 
 
-def test_a_batch_counts_as_removed_though_a_file_of_it_stays(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    name = "wr000000000001"
-    (tmp_path / name).mkdir()
-    monkeypatch.setattr(shutil, "rmtree", lambda *_, **__: None)  # NFS keeps a file while a node has it open
-    BatchFolders(tmp_path).remove(name)
-    assert BatchFolders(tmp_path).removed({name: f"{tmp_path}/{name}"}) == {name}
+def test_a_file_that_stays_keeps_no_batch_and_goes_with_the_next(tmp_path: Path) -> None:
+    folders, first, second = BatchFolders(tmp_path), "wr000000000001", "wr000000000002"
+    for name in (first, second):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "log").touch()
+    with patch("os.unlink", side_effect=OSError(errno.EBUSY, "busy")):  # as on NFS, while a node has the file open
+        folders.remove(first)
+    assert folders.removed({first: f"{tmp_path}/{first}"}) == {first}
+    assert len(list(tmp_path.glob("*/log"))) == 2
+    folders.remove(second)
+    assert not list(tmp_path.iterdir())
+
+
+def test_a_batch_goes_from_a_disk_that_has_no_room_for_another_name(tmp_path: Path) -> None:
+    (tmp_path / "wr000000000001").mkdir()
+    with patch("os.rename", side_effect=OSError(errno.ENOSPC, "full")):
+        BatchFolders(tmp_path).remove("wr000000000001")
+    assert not list(tmp_path.iterdir())
 
 
 # ── nodes ────────────────────────────────────────────────────────────────────────────────────────────────────────

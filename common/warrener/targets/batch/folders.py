@@ -26,6 +26,7 @@ from pathlib import Path
 import structlog
 
 from warrener.files.regular import entered, read_regular, replace_regular
+from warrener.files.removal import empty_aside, set_aside
 from warrener.targets import runner
 from warrener.targets.attempt_folder import bring_to_disk
 from warrener.targets.batch import member
@@ -110,11 +111,12 @@ class BatchFolders:
             log.warning("the number of a batch cannot be kept", batch=name, error=str(error))
 
     def remove(self, name: str) -> None:
-        """Remove a batch. It loses its name first, as NFS keeps a file while a node has it open."""
-        folder = self._folder / name
-        with contextlib.suppress(OSError):
-            folder = folder.rename(self._folder / f".gone-{name}")
-        shutil.rmtree(folder, ignore_errors=True)
+        """Remove a batch, and what earlier removals have left: NFS keeps a file while a node has it open."""
+        try:
+            set_aside(self._folder, name)
+            empty_aside(self._folder, lambda: None)
+        except OSError:  # a full disk may have no room for another name
+            shutil.rmtree(self._folder / name, ignore_errors=True)
 
     def said(self, name: str) -> str:
         """Return the last lines of a batch's log."""

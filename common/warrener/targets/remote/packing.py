@@ -16,8 +16,8 @@ from pathlib import Path
 from warrener.targets.remote.wire import MARK
 
 _OURS = (
-    "__init__.py", "errors.py", "ids.py", "target.py", "files/__init__.py", "files/regular.py", "files/trees.py",
-    "targets/*.py", "targets/batch/*.py", "targets/batch/systems/*.py", "targets/remote/__init__.py",
+    "__init__.py", "errors.py", "ids.py", "target.py", "files/__init__.py", "files/regular.py", "files/removal.py",
+    "files/trees.py", "targets/*.py", "targets/batch/*.py", "targets/batch/systems/*.py", "targets/remote/__init__.py",
     "targets/remote/serve.py", "targets/remote/run_files.py", "targets/remote/wire.py",
 )  # fmt: skip
 
