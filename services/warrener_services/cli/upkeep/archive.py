@@ -160,13 +160,13 @@ def import_(
 ) -> None:
     """Bring exported runs into the store of this deployment."""
     import json
-    import sys
 
     from warrener.errors import Refused
     from warrener.housekeeping.archive import gathered
+    from warrener_services.cli.runs.arguments import stdin_text
 
     try:
-        text = sys.stdin.read() if str(file) == "-" else file.read_text(encoding="utf-8")
+        text = stdin_text() if str(file) == "-" else file.read_text(encoding="utf-8-sig")
         rows = [json.loads(line) for line in text.split("\n") if line.strip()]
     except (OSError, ValueError) as error:
         raise Refused(f"{file} cannot be read as lines of JSON: {error}") from error
