@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -12,6 +13,7 @@ from batch_systems import shared_slurm
 from ssh_servers import shared_sshd
 from warrener.clock import SystemClock
 from warrener.settings import Settings
+from warrener.ssh.hosts import SshHosts
 from warrener.targets.keepers import KeeperFolder
 from warrener.worker.keeper import Keeper
 from warrener_services.cli.doctor import jobs
@@ -29,6 +31,23 @@ async def test_it_logs_in_at_the_host_of_the_jobs(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     (finding,) = await jobs.look_at_the_host(given.model_copy(update={"jobs_at": f"{url}/../file/x"}))
     assert "Not a directory" in finding.says
+
+
+async def test_a_missing_python_is_named_though_its_command_has_ended_at_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    begin = SshHosts.begin
+
+    async def begun_and_over(*given: Any) -> Any:
+        process = await begin(*given)
+        await process.wait_closed()
+        return process
+
+    monkeypatch.setattr(SshHosts, "begin", begun_and_over)
+    url = f"ssh://127.0.0.1:{shared_sshd().port}{tmp_path}/there"
+    given = Settings(state=tmp_path, ssh=shared_sshd().client, jobs_at=url, jobs_python="no-such-python")
+    (finding,) = await jobs.look_at_the_host(given)
+    assert "Python 3.11 or newer does not answer there" in finding.says
 
 
 async def test_it_asks_slurm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -116,10 +116,13 @@ async def test_what_waits_of_a_batch_that_is_over_is_cancelled_by_its_own_site_a
 
 
 @pytest.mark.parametrize("by_a_new_life", [False, True])
-async def test_a_batch_that_loses_its_folder_fails_no_attempt(again, job, slurm, tmp_path, by_a_new_life: bool) -> None:
+async def test_a_batch_that_loses_its_folder_fails_no_attempt(
+    again, job, slurm, tmp_path, monkeypatch, *, by_a_new_life: bool
+) -> None:
+    monkeypatch.setattr("warrener.targets.batch.submitting.MOST_MEMBERS", 2)  # submitted when both are there
     asked: list[str] = []
     reach = Meddled(slurm.env, lambda question: asked.append(question.argv[0]))
-    target = again(patience=QUICK._replace(gather=2.0), options=["--exclusive"], reach=reach)  # the second one waits
+    target = again(patience=QUICK._replace(gather=600), options=["--exclusive"], reach=reach)  # the second one waits
     started = await asyncio.gather(*(start(target, job(*shell(GOES)), ref=ref) for ref in refs(2)))
     await until((tmp_path / "run" / "count").exists)
     (batch,) = batches(tmp_path)
