@@ -62,7 +62,7 @@ def record_intent(
     `groups`: the control groups that hold the job to its resources. Without them, each of its processes has limits.
     `heeds_s`: how often the runner looks whether its job is to end; None: a signal tells it. `news`: the file that it
     makes after the end, if any. Without `sync`, the files are on disk only after `bring_to_disk`. Raises Fenced if
-    another worker is the `keeper`.
+    another worker is the `keeper`. An earlier intent that no runner has taken is written anew, without the job's files.
     """
     output = _own_output(folder)
     said = _spec(job, output, groups) + as_records([*_looks(heeds_s, news, keeper), f"note={note}"])
