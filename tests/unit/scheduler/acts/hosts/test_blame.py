@@ -96,7 +96,7 @@ def test_a_host_that_dies_with_three_workers_gets_one_strike(rig: Rig, witness: 
 
 def come_back(rig: Rig, name: str, boot: str, ended: str, held: Grant) -> None:
     """Let a worker of the host `meadow` begin a new life, and tell of the attempt that its earlier one held."""
-    hand = rig.hands[name] = jobber(name, boot=boot)
+    hand = rig.hands[name] = jobber(name, boot=boot, slots=8)
     hand.host = "meadow"
     rig.now += timedelta(seconds=0.05)
     life = EndedLife(boot=ended, run=held.run, n=held.n, attempt=held.attempt, token=held.token)
@@ -129,6 +129,17 @@ def test_a_worker_that_comes_back_gets_its_host_a_strike_beside_an_earlier_one(r
     rig.wait(seconds=15)
     come_back(rig, "w", "b2", "b1", grant)
     assert [penalty.strikes for penalty in rig.do(lambda tx: tx.restraints.penalties())] == [2]
+
+
+def test_each_life_of_a_crash_loop_is_a_strike_though_it_is_heard_only_once(rig: Rig) -> None:
+    hand = jobber("w", boot="b0", slots=8)
+    hand.host = "meadow"
+    rig.hire(hand)
+    for life in (1, 2, 3):
+        rig.submit({f"t{life}": job()})
+        held = rig.grant(rig.hands["w"], rig.take_order(f"t{life}"))
+        come_back(rig, "w", f"b{life}", f"b{life - 1}", held)
+        assert [penalty.strikes for penalty in rig.do(lambda tx: tx.restraints.penalties())] == [life]
 
 
 def stage_at(rig: Rig, hand: Hand, outcome: Outcome, *, workflow: str, **more: Any) -> None:
