@@ -72,3 +72,7 @@ def test_runs_come_back_and_go_elsewhere(tmp_path: Path, monkeypatch: pytest.Mon
     monkeypatch.setenv("WARRENER_STATE", str(there))
     assert run("import", str(tmp_path / "runs.jsonl")).startswith("Back in the store: 1.")
     assert asyncio.run(runs_in(there)) == {second}
+    again = CliRunner().invoke(app, ["archive", "import", "-"], input=exported.encode("utf-8-sig"))
+    assert again.output.startswith("Back in the store: 0. There already: 1.")
+    nested = CliRunner().invoke(app, ["archive", "import", "-"], input="[" * 100_000)
+    assert "cannot be read as lines of JSON" in str(nested.exception)

@@ -34,8 +34,12 @@ def read_definition(file: str, check: Callable[[Definition], Iterable[Problem]] 
 
 def stdin_text() -> str:
     """Read stdin as a file is read, without a byte order mark; raises InvalidWorkflow."""
+    if sys.stdin is None:
+        raise InvalidWorkflow(["stdin: cannot be read: it is closed"])
     try:
         return sys.stdin.buffer.read().decode("utf-8-sig")
+    except OSError as error:
+        raise InvalidWorkflow([f"stdin: cannot be read: {error.strerror}"]) from error
     except UnicodeDecodeError as error:
         raise InvalidWorkflow([f"stdin: is no text in UTF-8 (byte {error.start})"]) from error
 

@@ -112,7 +112,7 @@ def skip(
         raise Refused("--output: only a task that counts as succeeded has one; add --as succeeded")
     try:
         value = None if output is None else json.loads(output)
-    except ValueError as error:
+    except (ValueError, RecursionError) as error:
         raise Refused(f"--output {output}: this is no JSON ({error}); a text needs quotes: '\"done\"'") from error
     how = "as if the task had succeeded" if succeeded else "without the task"
     carry_out(

@@ -168,7 +168,7 @@ def import_(
     try:
         text = stdin_text() if str(file) == "-" else file.read_text(encoding="utf-8-sig")
         rows = [json.loads(line) for line in text.split("\n") if line.strip()]
-    except (OSError, ValueError) as error:
+    except (OSError, ValueError, RecursionError) as error:
         raise Refused(f"{file} cannot be read as lines of JSON: {error}") from error
     if not all(isinstance(row, dict) and isinstance(row.get("table"), str) for row in rows):
         raise Refused(f"{file} has lines that `warrener archive export` did not write")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import os
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -91,3 +92,11 @@ def test_stdin_is_read_as_a_file_is(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"workflow: \xff"), "utf-8"))
     with pytest.raises(InvalidWorkflow, match=r"stdin: is no text in UTF-8 \(byte 10\)"):
         read_definition("-")
+
+
+def test_stdin_that_cannot_be_read_is_said_so(monkeypatch: pytest.MonkeyPatch) -> None:
+    with os.fdopen(os.open(os.devnull, os.O_WRONLY), encoding="utf-8") as for_writing:
+        for stdin in (None, for_writing):
+            monkeypatch.setattr("sys.stdin", stdin)
+            with pytest.raises(InvalidWorkflow, match="stdin: cannot be read"):
+                read_definition("-")
