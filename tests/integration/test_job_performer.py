@@ -293,6 +293,18 @@ class TestRecovered:
         performing.cancel()
         await asyncio.wait({performing})
 
+    def intent_of_0_1_0(self, worker, assignment):
+        folder = worker.site.attempts / assignment.ref.file_name
+        folder.mkdir(parents=True)
+        worker.run_folder.mkdir(parents=True)
+        argv = [*(f"argv={word}" for word in assignment.order.body["argv"])]
+        spec = [*argv, f"cwd={worker.run_folder}", "keep_bytes=4194304", "grace_s=5.0", "env=PATH=/usr/bin:/bin"]
+        spec.append(f"env=WARRENER_OUTPUT={folder}/output.json")
+        (folder / "spec").write_bytes(b"".join(record.encode() + b"\0" for record in spec))
+        (folder / "note").write_text(worker.performer._note(assignment))
+        (folder / "lease").write_text(f"{assignment.lease_until_s:.3f} {boot()}\n")
+        return folder
+
     async def test_what_the_job_did_to_its_files_is_kept(self, worker):
         await self.left_by(worker, f"echo changed > x; touch done; {WAIT_FOR_GO}; cat x", files={"x": "first"})
         await until((worker.run_folder / "done").exists)
@@ -340,15 +352,7 @@ class TestRecovered:
         assignment = worker.assignment(
             f'echo one; echo two >&2; {WAIT_FOR_GO}; echo 5 > "$WARRENER_OUTPUT"; echo three'
         )
-        folder = worker.site.attempts / assignment.ref.file_name
-        folder.mkdir(parents=True)
-        worker.run_folder.mkdir(parents=True)
-        argv = [*(f"argv={word}" for word in assignment.order.body["argv"])]
-        spec = [*argv, f"cwd={worker.run_folder}", "keep_bytes=4194304", "grace_s=5.0", "env=PATH=/usr/bin:/bin"]
-        spec.append(f"env=WARRENER_OUTPUT={folder}/output.json")
-        (folder / "spec").write_bytes(b"".join(record.encode() + b"\0" for record in spec))
-        (folder / "note").write_text(worker.performer._note(assignment))
-        (folder / "lease").write_text(f"{assignment.lease_until_s:.3f} {boot()}\n")
+        folder = self.intent_of_0_1_0(worker, assignment)
         runner = await asyncio.create_subprocess_exec(
             sys.executable, "-I", "-S", str(OLD_RUNNER), str(folder), stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.DEVNULL, env={}, start_new_session=True,
@@ -367,6 +371,11 @@ class TestRecovered:
         assert await runner.wait() == 0
         await worker.performer.forget(left.ref)
         assert not folder.exists()
+
+    async def test_one_that_0_1_0_has_only_written_down_gives_its_output(self, worker):
+        self.intent_of_0_1_0(worker, worker.assignment('echo 7 > "$WARRENER_OUTPUT"'))
+        [left] = await worker.performer.recover()
+        assert await worker.performer.perform(left) == 7
 
     async def test_another_worker_of_the_site_leaves_it_alone(self, worker):
         await self.left_by(worker, "sleep 3")

@@ -70,6 +70,7 @@ def record_intent(
         if not has_runner(folder):  # the earlier intent may be damaged
             if keeper is not None:
                 keeper.check()
+            output.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             _write(folder, "spec", said, sync=True)
         return False  # the job may have changed its files since
     write_files(Path(job.folder), job.files)

@@ -198,6 +198,13 @@ def test_a_file_that_stays_keeps_no_batch_and_goes_with_the_next(tmp_path: Path)
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.parametrize("text", ["", "[]", '{"member": 1}', pytest.param("[" * 100_000, id="nested")])
+def test_a_batch_that_a_job_has_damaged_is_left_out(tmp_path: Path, text: str) -> None:
+    (tmp_path / "wr000000000001").mkdir()
+    (tmp_path / "wr000000000001" / "batch.json").write_text(text)
+    assert not list(BatchFolders(tmp_path).all())
+
+
 def test_a_batch_goes_from_a_disk_that_has_no_room_for_another_name(tmp_path: Path) -> None:
     (tmp_path / "wr000000000001").mkdir()
     with patch("os.rename", side_effect=OSError(errno.ENOSPC, "full")):

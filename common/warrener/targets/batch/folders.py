@@ -89,7 +89,7 @@ class BatchFolders:
         if self._folder.is_dir():
             for name in sorted(path.name for path in self._folder.iterdir()):
                 if _NAME.fullmatch(name):
-                    with contextlib.suppress(OSError, ValueError, KeyError, TypeError):
+                    with contextlib.suppress(OSError, ValueError, KeyError, TypeError, RecursionError):
                         yield self._read(name)
 
     def removed(self, folders: Mapping[str, str]) -> Collection[str]:
@@ -116,7 +116,8 @@ class BatchFolders:
             set_aside(self._folder, name)
             empty_aside(self._folder, lambda: None)
         except OSError:  # a full disk may have no room for another name
-            shutil.rmtree(self._folder / name, ignore_errors=True)
+            with contextlib.suppress(RecursionError):
+                shutil.rmtree(self._folder / name, ignore_errors=True)
 
     def said(self, name: str) -> str:
         """Return the last lines of a batch's log."""
