@@ -118,7 +118,8 @@ class JobPerformer:
         except Exception:
             await _uninterrupted(self._end(started, "not yours"))  # a job that is reported as failed must not run on
             raise
-        output = await _output(assignment, job, ended, recorded, printed.last_lines, redaction=redaction)
+        reading = _output(assignment, job, ended, recorded, printed.last_lines, redaction=redaction)
+        output = await _despite_stop(assignment, reading)
         assignment.runs_since_s = float("inf")
         if section.names_files:
             await self._carried.fetch(assignment.order, section.outputs)
@@ -181,26 +182,30 @@ class JobPerformer:
             section = assignment.section(JobSection)
             if self._runs is not None:
                 _refuse_what_is_here(section)
-            job = await asyncio.to_thread(make_job, order, section, folder, self._surroundings, self._secrets)
+            making = asyncio.to_thread(make_job, order, section, folder, self._surroundings, self._secrets)
+            job = await (making if left is None else _despite_stop(assignment, making))
             return replace(job, folder=self._carried.folder_of(order.ref)) if section.names_files else job
-        except (TaskFailed, asyncio.CancelledError) as error:
-            if left is not None and (assignment.stop or isinstance(error, TaskFailed)):
+        except TaskFailed:
+            if left is not None:
                 await _uninterrupted(self._end(left, assignment.stop or "not yours"))
             raise
 
     async def _start(self, assignment: Assignment, job: Job) -> Started:
         """Start, or join, the job, as soon as the target takes it."""
-        while isinstance(begun := await self._begin(assignment, job), Postponed):
-            log.info("a job waits for its target", attempt=str(assignment.ref), reason=begun.why)
-            assignment.progress = waiting_for(begun.why)
-            await asyncio.sleep(begun.again_s)
-        return begun
+        try:
+            if assignment.ref in self._started:
+                _heed_stop(assignment)
+            while isinstance(begun := await self._begin(assignment, job), Postponed):
+                log.info("a job waits for its target", attempt=str(assignment.ref), reason=begun.why)
+                assignment.progress = waiting_for(begun.why)
+                await asyncio.sleep(begun.again_s)
+        except asyncio.CancelledError:
+            if assignment.stop is None or assignment.ref not in self._started:
+                raise
+        return self._started[assignment.ref]  # also one that is to stop: it may run, or have ended by itself
 
     async def _begin(self, assignment: Assignment, job: Job) -> Started | Postponed:
-        """Ask the target to take the job. A cancellation waits until the answer is known.
-
-        A job that is to stop is returned all the same, as it may have ended by itself.
-        """
+        """Ask the target to take the job. A cancellation waits until the answer is known."""
         job = replace(job, lease_until_s=_lease_of(assignment))
         starting = asyncio.ensure_future(self._target.start(assignment.ref, job, note=self._note(assignment)))
         try:
@@ -210,8 +215,6 @@ class JobPerformer:
                 started = await _uninterrupted(starting)
                 if isinstance(started, Started):
                     self._started[assignment.ref] = started
-                    if assignment.stop is not None:
-                        return started
             raise
         if isinstance(started, Started):
             self._started[assignment.ref] = started
@@ -338,6 +341,18 @@ def _lease_of(assignment: Assignment) -> float:
     if assignment.lease_until_s is None or assignment.order.on_lost != "retry":
         return float("inf")  # no copy follows, so the job runs on without its worker
     return assignment.lease_until_s
+
+
+async def _despite_stop(assignment: Assignment, work: Coroutine[Any, Any, T]) -> T:
+    """Do short work to its end also when a stop comes; a worker that ends interrupts it."""
+    task = asyncio.ensure_future(work)
+    try:
+        return await asyncio.shield(task)
+    except asyncio.CancelledError:
+        if assignment.stop is None:
+            task.cancel()
+            raise
+        return await _uninterrupted(task)
 
 
 async def _uninterrupted(work: Coroutine[Any, Any, T] | asyncio.Future[T]) -> T:

@@ -1,0 +1,122 @@
+"""A stop may come at any moment of an attempt: its job is ended, or its result is kept."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import AsyncIterator, Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from attempts import command_of, end_all
+from jobs import Worker
+from waiting import until
+from warrener.messages.reports import Outcome
+from warrener.performer import Assignment
+from warrener.target import Postponed
+from warrener.targets import attempt_folder
+from warrener.worker.attempt import Work
+from warrener.worker.performing import Running
+from warrener_services.job_submission import performer
+
+SEVEN = 'echo 7 > "$WARRENER_OUTPUT"'
+
+
+@pytest.fixture
+async def worker(tmp_path: Path) -> AsyncIterator[Worker]:
+    one = Worker(tmp_path)
+    yield one
+    await end_all(one.again().target)
+
+
+class Held:
+    """A function of a thread that waits, once it is called, until `go` is set."""
+
+    def __init__(self, function: Callable[..., Any]) -> None:
+        self._function = function
+        self.called, self.go = threading.Event(), threading.Event()
+
+    def __call__(self, *given: Any, **more: Any) -> Any:
+        self.called.set()
+        self.go.wait(60)
+        return self._function(*given, **more)
+
+
+async def left_by(worker: Worker, script: str) -> Path:
+    """Begin a job, and end the life of its worker; return the attempt's folder."""
+    assignment = worker.assignment(script)
+    folder = worker.site.attempts / assignment.ref.file_name
+    performing = asyncio.create_task(worker.performer.perform(assignment))
+    await until(lambda: command_of(folder))
+    performing.cancel()
+    await asyncio.wait({performing})
+    return folder
+
+
+def cancel(assignment: Assignment, performing: asyncio.Task[Any]) -> None:
+    assignment.stop = "cancelled"
+    performing.cancel()
+
+
+@pytest.mark.parametrize("reason", ["cancelled", "not yours"])
+async def test_before_a_job_is_joined_that_ended_in_an_earlier_life(worker, reason):
+    folder = await left_by(worker, f"while [ ! -e go ]; do sleep 0.02; done; {SEVEN}")
+    (worker.run_folder / "go").touch()
+    await until((folder / "end.json").exists)
+    next_life = worker.again()
+    (left,) = await next_life.performer.recover()
+    work = Work(left, left.ref, 0.0, claimed=True, recovered=True)
+    work.stop(reason)
+    await asyncio.create_task(Running(next_life.performer, lambda: False).perform(work))
+    assert work.ending is not None
+    assert (work.ending.outcome, work.ending.output) == (Outcome.SUCCEEDED, 7)
+
+
+async def test_while_the_target_does_not_let_a_job_be_joined(worker, monkeypatch):
+    await left_by(worker, "sleep 300")
+    next_life = worker.again()
+    (left,) = await next_life.performer.recover()
+
+    async def cut_off(*_, **__):
+        return Postponed("the host does not answer", 300.0)
+
+    monkeypatch.setattr(next_life.target, "start", cut_off)
+    joining = asyncio.create_task(next_life.performer.perform(left))
+    await until(lambda: left.progress is not None)
+    cancel(left, joining)
+    with pytest.raises(asyncio.CancelledError):
+        await joining
+    assert worker.processes_of(left.ref) == []
+
+
+async def test_while_a_lease_is_written_that_moved_during_the_start(worker, monkeypatch):
+    assignment, launch = worker.assignment("sleep 300"), worker.target._launch
+    writing = Held(attempt_folder.write_lease)
+
+    async def launched(*given):
+        await launch(*given)
+        assignment.lease_until_s += 10
+        monkeypatch.setattr(attempt_folder, "write_lease", writing)
+
+    monkeypatch.setattr(worker.target, "_launch", launched)
+    performing = asyncio.create_task(worker.performer.perform(assignment))
+    await until(lambda: writing.called.is_set() and worker.processes_of(assignment.ref))
+    cancel(assignment, performing)
+    writing.go.set()
+    with pytest.raises(asyncio.CancelledError):
+        await performing
+    assert worker.processes_of(assignment.ref) == []
+
+
+async def test_while_the_output_is_read(worker, monkeypatch):
+    assignment, reading = worker.assignment(SEVEN), Held(performer.output_of)
+    monkeypatch.setattr(performer, "output_of", reading)
+    performing = asyncio.create_task(worker.performer.perform(assignment))
+    await until(reading.called.is_set)
+    cancel(assignment, performing)
+    reading.go.set()
+    await asyncio.wait({performing})
+    assert not performing.cancelled()
+    assert performing.result() == 7
