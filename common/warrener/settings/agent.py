@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Literal
 
 from warrener.settings.common import CommonSettings
-from warrener.settings.texts import Listed
+from warrener.settings.texts import Listed, OptionalPath
 
 
 class AgentSettings(CommonSettings):
@@ -23,7 +23,7 @@ class AgentSettings(CommonSettings):
     """How patient Serf is: `lan` finds a failed host in about 7 s, `wan` in 30 s and more, and gossips less."""
     seeds: Listed = ()
     """`host[:port]`, separated by commas: members that the agent joins; two or three are enough for any pool."""
-    gossip_key: Path | None = None
+    gossip_key: OptionalPath = None
     """The file of the key that encrypts gossip, the same on every host; default `<keys>/gossip.key`."""
 
     @property

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from pathlib import Path
 
 from pydantic import Field
 
 from warrener.rules.retries import PositiveDuration
 from warrener.settings.common import CommonSettings
-from warrener.settings.texts import Listed
+from warrener.settings.texts import Listed, OptionalPath
 
 
 class AlertSettings(CommonSettings):
@@ -18,9 +17,9 @@ class AlertSettings(CommonSettings):
     mail_servers: Listed = ()
     """The mail servers for alerts, separated by commas, tried in turn: `smtp://user@host:587` (STARTTLS) or
     `smtps://user@host:465` (TLS from the beginning); `plain://127.0.0.1:25` for a relay on this host."""
-    mail_secret: Path | None = None
+    mail_secret: OptionalPath = None
     """The file with the password for the mail servers; only its owner may be able to read it."""
-    mail_ca: Path | None = None
+    mail_ca: OptionalPath = None
     """The certificates, in PEM, of authorities for the mail servers and the webhooks; default: the system's."""
     mail_from: str = ""
     """The sender of alert mails; default `warrener@<host>`."""
@@ -28,13 +27,13 @@ class AlertSettings(CommonSettings):
     """Addresses, separated by commas, that get every alert; with WARRENER_ALERT_ROUTES those that no route takes."""
     webhook: str = ""
     """Where alerts are also posted as JSON: `https://…`; this gets the same alerts as WARRENER_MAIL_TO."""
-    webhook_secret: Path | None = None
+    webhook_secret: OptionalPath = None
     """The file with the key that signs what is posted to webhooks; only its owner may be able to read it."""
-    alert_routes: Path | None = None
+    alert_routes: OptionalPath = None
     """The YAML file that says who gets which alerts, and when not; docs/alerts.md explains it."""
     alert_window: PositiveDuration = timedelta(minutes=5)
     """How long alerts are gathered into one mail after a first one. Longer: fewer mails, which tell later."""
-    alert_backlog: int = Field(default=50_000, ge=1)
+    alert_backlog: int = Field(default=50_000, ge=1, le=1_000_000_000)
     """How many tasks may be ready, and runs wait to be taken up, before an alert. More: busy hours alarm nobody; a real
     jam is told later."""
     alert_stuck: PositiveDuration = timedelta(days=1)

@@ -12,6 +12,7 @@ from pydantic import BaseModel, ConfigDict, Field, field_validator
 
 from warrener.rules.retries import PositiveDuration
 from warrener.settings.presets import Preset
+from warrener.settings.texts import OptionalPath
 
 
 def _host() -> str:
@@ -50,7 +51,7 @@ class CommonSettings(BaseModel):
 
     It also runs an agent, as `WARRENER_AGENT` does (default `0.0.0.0`), with this member as a seed.
     """
-    keys: Path | None = None
+    keys: OptionalPath = None
     """The folder of the deployment's keys; default `<state>/keys`."""
     host: str = Field(default_factory=_host, min_length=1, max_length=255)
     """This host's name, as shown to people."""

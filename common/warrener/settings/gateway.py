@@ -22,7 +22,7 @@ class GatewaySettings(CommonSettings):
     trust_network: bool = False
     """Whether `listen` may be an address that other hosts can reach, where the token travels in the clear. Only for a
     network of containers, or behind a proxy with TLS."""
-    backlog: int = Field(default=20_000, ge=1)
+    backlog: int = Field(default=20_000, ge=1, le=1_000_000_000)
     """How many runs may be accepted and not yet taken up by a scheduler; beyond this the gateway answers 429. More:
     longer outages of schedulers are bridged, and the last runs wait longer."""
     workers_most: int = Field(default=5_000, ge=1, le=1_000_000)

@@ -6,10 +6,11 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Literal
 
-from pydantic import Field
+from pydantic import Field, field_validator
 
 from warrener.rules.retries import PositiveDuration
 from warrener.settings.common import CommonSettings
+from warrener.settings.texts import KeptFor, OptionalPath
 
 
 class SchedulerSettings(CommonSettings):
@@ -31,18 +32,25 @@ class SchedulerSettings(CommonSettings):
     """
     order_timeout: PositiveDuration = timedelta(seconds=60)
     """How long an order may lie unclaimed before it is sent again. Longer: fewer are sent twice; a lost one waits."""
-    elastic: Path | None = None
+    elastic: OptionalPath = None
     """The file of rules by which `warrener serve elastic` starts and stops workers."""
-    keep_runs: PositiveDuration | None = None
-    """How long finished runs stay in the store, with their keys; unset: for ever. Longer: a larger database."""
+    keep_runs: KeptFor = None
+    """How long finished runs stay in the store, with their keys, or `forever`. Longer: a larger database."""
     old_runs: Literal["archive", "purge"] = "archive"
     """Whether finished runs then go into files of the archive, or away."""
-    archive: Path | None = None
+    archive: OptionalPath = None
     """The folder of the archive, on each scheduler's host; default `<state>/archive`."""
-    keep_archive: PositiveDuration | None = None
-    """How long a file of the archive is kept after the last run came into it; unset: for ever. Longer: more disk."""
+    keep_archive: KeptFor = None
+    """How long a file of the archive is kept after the last run came into it, or `forever`. Longer: more disk."""
     keep_evidence: PositiveDuration = timedelta(days=90)
     """How long parked messages are kept, and reports that were not applied. Longer: a larger database."""
+
+    @field_validator("order_timeout")
+    @classmethod
+    def _leaves_time_for_a_claim(cls, value: timedelta) -> timedelta:
+        if value < timedelta(seconds=1):
+            raise ValueError("must be 1s or more, or orders expire before a worker can claim them")
+        return value
 
     @property
     def archive_folder(self) -> Path:

@@ -13,11 +13,14 @@ from typing import Any
 from pydantic_core import PydanticUndefined
 
 from warrener.rules.alerts import redacted
+from warrener.rules.retries import duration_text
 from warrener.settings import Settings
 from warrener.settings.common import CommonSettings
 
-_SECRET = frozenset({"token", "broker_login", "store_login"})
+_SECRET = frozenset({"token", "broker_login", "store_login", "webhook"})
+_WITH_LOGIN = frozenset({"broker", "store", "gossip"})
 _COMPUTED = {"state": "~/.local/state/warrener", "host": "the host's name", "slots": "the number of CPUs, at least 2"}
+_FOREVER = frozenset({"keep_runs", "keep_archive"})
 
 GROUPS: Mapping[str, type[CommonSettings]] = MappingProxyType(
     {
@@ -59,11 +62,22 @@ def default_of(name: str) -> str:
 def value_text(name: str, value: Any) -> str:
     """Write a value in the form of the environment, without any secret."""
     if value in (None, "", (), PydanticUndefined):
-        return ""
+        return "forever" if name in _FOREVER else ""
     if name in _SECRET:
         return "(secret)"
     if isinstance(value, timedelta):
-        return f"{value.days}d" if value >= timedelta(days=1) else f"{value.total_seconds():g}s"
+        return duration_text(value.total_seconds()) if value.days else f"{value.total_seconds():g}s"
     if isinstance(value, tuple):
         return (":" if name == "stage_roots" else ",").join(map(str, value))
-    return redacted(str(value).lower() if isinstance(value, bool) else str(value))
+    text = redacted(str(value).lower() if isinstance(value, bool) else str(value))
+    return _without_login(text) if name in _WITH_LOGIN else text
+
+
+def _without_login(url: str) -> str:
+    """Hide a URL's password, whatever characters it has, or its key."""
+    scheme, _, rest = url.partition("://")
+    login, _, place = rest.rpartition("@")
+    user, has_password, _ = login.partition(":")
+    if has_password:
+        return f"{scheme}://{user}:***@{place}"
+    return f"{scheme}://***@{place}" if login and scheme == "serf" else url

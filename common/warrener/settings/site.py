@@ -11,7 +11,7 @@ from pydantic import BeforeValidator, Field
 
 from warrener.rules.retries import PositiveDuration
 from warrener.settings.common import CommonSettings
-from warrener.settings.texts import Listed, Name, Size
+from warrener.settings.texts import Listed, Name, OptionalPath, Size
 
 
 def _roots(value: object) -> object:
@@ -25,7 +25,7 @@ class SiteSettings(CommonSettings):
 
     site: Name = "local"
     """The name of the place whose file system this worker shares."""
-    site_root: Path | None = None
+    site_root: OptionalPath = None
     """The folder of the site on this host; default `<state>/site`."""
     stage_roots: Annotated[tuple[Path, ...], BeforeValidator(_roots)] = ()
     """Folders, separated by colons, outside the site that `file:` sources and destinations may lie in.
@@ -37,12 +37,12 @@ class SiteSettings(CommonSettings):
     stage_sftp: Listed = ()
     """Folders on SSH hosts, separated by commas, that `sftp:` sources and destinations may lie in:
     `data.example.org/archive`, or `ro:data.example.org/archive` for one that is only read. Default: none."""
-    ssh: Path | None = None
+    ssh: OptionalPath = None
     """The folder of this worker's SSH files, as OpenSSH writes them: `known_hosts`, `id_ed25519` or other keys, and
     `config` if users or ports differ. Default `<state>/ssh`."""
     env_builder: Literal["auto", "uv", "pip"] = "auto"
     """The builder of environments; `auto`: uv if it is there, otherwise `python -m venv` and pip, which is slower."""
-    secrets: Path | None = None
+    secrets: OptionalPath = None
     """The folder of secrets, a file each; `secret://name` reads it at launch. Default `<state>/secrets`."""
     cgroup: str = Field(default="", max_length=1_000, pattern=r"^[A-Za-z0-9_@:./-]*$")
     """The control group, such as `/warrener`, below which each job gets one of its own. It holds the job to its

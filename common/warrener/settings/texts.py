@@ -1,12 +1,14 @@
-"""Settings that are texts with a meaning: lists, and names."""
+"""Settings that are texts with a meaning: lists, names, paths and periods."""
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Annotated
 
 from pydantic import AfterValidator, BeforeValidator
 
 from warrener.ids import is_name
+from warrener.rules.retries import PositiveDuration
 from warrener.values.sizes import read_size
 
 
@@ -34,3 +36,9 @@ Listed = Annotated[tuple[str, ...], BeforeValidator(_listed)]
 
 Name = Annotated[str, AfterValidator(_checked)]
 """A name, or nothing."""
+
+OptionalPath = Annotated[Path | None, BeforeValidator(lambda value: value or None)]
+"""A path. An empty variable is like none; it does not mean the current folder."""
+
+KeptFor = Annotated[PositiveDuration | None, BeforeValidator(lambda value: None if value == "forever" else value)]
+"""How long something is kept; None, written `forever`, has no end."""

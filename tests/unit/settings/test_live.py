@@ -6,6 +6,7 @@ import os
 import re
 from collections.abc import Iterator
 from datetime import timedelta
+from pathlib import Path
 
 import pytest
 from pydantic import ValidationError
@@ -14,7 +15,7 @@ from warrener.errors import InvalidSettings
 from warrener.settings import Settings
 from warrener.settings.live import LIVE, configure, live
 from warrener.settings.presets import PRESETS
-from warrener.settings.shown import meanings
+from warrener.settings.shown import meanings, value_text
 
 
 @pytest.fixture(autouse=True)
@@ -52,6 +53,50 @@ def test_a_preset_is_less_than_the_environment(monkeypatch: pytest.MonkeyPatch) 
     settings = Settings.read(backlog=7)
     assert (settings.lease, settings.backlog) == (timedelta(seconds=5), 7)
     assert settings.keep_runs == timedelta(days=30)
+
+
+def test_runs_can_be_kept_forever_under_a_preset(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("WARRENER_PRESET", "lab")
+    configure({"keep_runs": "forever"})
+    assert live(Settings.read()).keep_runs is None
+    monkeypatch.setenv("WARRENER_KEEP_RUNS", "forever")
+    assert Settings.read().keep_runs is None
+
+
+@pytest.mark.parametrize("name", sorted(LIVE))
+def test_no_live_setting_takes_a_number_that_no_database_can_hold(name: str) -> None:
+    with pytest.raises(ValidationError):
+        Settings.model_validate({name: "9" * 30})
+
+
+def test_an_order_has_time_to_be_claimed() -> None:
+    with pytest.raises(ValidationError, match="1s or more"):
+        Settings.model_validate({"order_timeout": "1ms"})
+
+
+def test_an_empty_variable_is_not_the_current_folder(monkeypatch: pytest.MonkeyPatch) -> None:
+    paths = [name for name, field in Settings.model_fields.items() if field.annotation == Path | None]
+    for name in paths:
+        monkeypatch.setenv(f"WARRENER_{name.upper()}", "")
+    assert {getattr(Settings.read(), name) for name in paths} == {None}
+
+
+@pytest.mark.parametrize(
+    ("name", "given", "shown"),
+    [
+        ("gossip", "serf://canary@127.0.0.1:7373", "serf://***@127.0.0.1:7373"),
+        ("store", "postgresql://u:can/ary@h/db", "postgresql://u:***@h/db"),
+        ("store", "postgresql://me@srv:can@ary@h/db", "postgresql://me@srv:***@h/db"),
+        ("store", "postgresql://h/db?password=canary", "postgresql://h/db?password=***"),
+        ("store", "postgresql://h:1/db?password=can@ary", "postgresql://h:1/db?password=***"),
+        ("store", "sqlite:////home/me@lab/w.db", "sqlite:////home/me@lab/w.db"),
+        ("webhook", "https://hooks.example.org/T0/canary", "(secret)"),
+        ("keep_runs", "47h", "1d23h"),
+        ("keep_runs", "forever", "forever"),
+    ],
+)
+def test_a_value_is_shown_exactly_but_without_its_secret(name: str, given: str, shown: str) -> None:
+    assert value_text(name, getattr(Settings.model_validate({name: given}), name)) == shown
 
 
 @pytest.mark.parametrize("preset", PRESETS)

@@ -43,6 +43,5 @@ def _taken(root: Path, folder: str, what: str) -> str:
 
 
 def _kept(settings: Settings) -> str:
-    if settings.keep_folders is not None:
-        return f"unneeded folders go after {settings.keep_folders} (WARRENER_KEEP_FOLDERS)"
-    return "unneeded folders go after 30 days, once the disk is nearly full (WARRENER_KEEP_FOLDERS)"
+    when = settings.keep_folders or "30 days, once the disk is nearly full"
+    return f"unneeded folders go after {when} (WARRENER_KEEP_FOLDERS, unless `warrener config list` has it)"

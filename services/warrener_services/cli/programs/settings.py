@@ -76,6 +76,7 @@ def _show_all(settings: Settings, *, as_json: bool) -> None:
         show_table(("SETTING", "VALUE", "FROM"), rows)
         say()
     say("`warrener settings NAME` explains one. Each is the variable WARRENER_<NAME> of the programs that you start.")
+    say("The values of `warrener config list` go before these.")
 
 
 def _explain(settings: Settings, name: str, *, as_json: bool) -> None:
