@@ -395,7 +395,7 @@ async def test_finished_runs_leave_by_the_policy(
     monkeypatch.setattr(old_runs, "_EVERY_S", 0.05)
     folder = tmp_path / "archive"
     keeping = Keeping(runs=timedelta(seconds=1), archive=Archive(folder, "one") if archiving else None)
-    async with world.scheduler(keeping=lambda: keeping):
+    async with world.scheduler(keeping=lambda _: keeping):
         await world.work("a")
         await world.submit("open")
         open_run = (await world.accepted("open"))["open"]
@@ -413,7 +413,7 @@ async def test_what_cannot_be_archived_stays(world: World, tmp_path: Path, monke
     (tmp_path / "file").write_text("")
     keeping = Keeping(runs=timedelta(microseconds=1), archive=Archive(tmp_path / "file" / "archive", "one"))
     with capture_logs() as said:
-        async with world.scheduler(keeping=lambda: keeping):
+        async with world.scheduler(keeping=lambda _: keeping):
             await world.work("a")
             await until(lambda: any(line["event"].startswith("cannot archive") for line in said), within_s=WITHIN_S)
             await world.work("b")  # scheduling goes on

@@ -37,7 +37,12 @@ def configure(values: Mapping[str, str]) -> bool:
 
 def live(settings: S) -> S:
     """Return the present settings. Ask again at every use, because an old answer may be outdated."""
-    return _with(settings, tuple(sorted(_configured.items()))) if _configured else settings
+    return overlaid(settings, _configured)
+
+
+def overlaid(settings: S, values: Mapping[str, str]) -> S:
+    """Return the settings with these values in place of their own; raises ValidationError."""
+    return _with(settings, tuple(sorted(values.items()))) if values else settings
 
 
 @lru_cache(maxsize=16)

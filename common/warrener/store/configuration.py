@@ -21,6 +21,11 @@ class ConfiguredRow:
     at: datetime
 
 
+def values_of(rows: Sequence[ConfiguredRow]) -> dict[str, str]:
+    """Return the values of the settings that are configured, by name."""
+    return {row.name: row.value for row in rows if row.value is not None}
+
+
 class Configuration(Protocol):
     """The configuration of all programs while they run."""
 

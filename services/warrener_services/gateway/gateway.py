@@ -20,6 +20,7 @@ from warrener.messages.wire import encode
 from warrener.runtime.parts import migrated
 from warrener.settings import Settings
 from warrener.store import Store, Transaction
+from warrener.store.configuration import values_of
 from warrener.workflows.targets_file.described import NO_FILE, Described, Holding, holding
 
 from .lately import Lately
@@ -87,7 +88,7 @@ class Gateway:
     async def heed_configuration(self) -> None:
         """Apply the configuration for all programs."""
         rows = await self.store.read(lambda tx: tx.configuration.all())
-        self.take_over({row.name: row.value for row in rows if row.value is not None})
+        self.take_over(values_of(rows))
 
     async def described(self) -> Described:
         """Return the targets file, as it was within the last second.

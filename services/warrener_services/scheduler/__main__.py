@@ -20,7 +20,6 @@ from warrener.runtime.serve import serve_program
 from warrener.runtime.watched import watched
 from warrener.settings import Settings
 from warrener.settings.live import live
-from warrener.settings.scheduler import SchedulerSettings
 from warrener.store import Incarnation
 from warrener.stores import open_store
 
@@ -53,15 +52,10 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
         archive = Archive(settings.archive_folder, name)
         await SchedulerService(
             store, link, clock, terms,
-            keeping=lambda: _keeping(live(settings), archive),
+            keeping=lambda configured: Keeping.of(settings, archive, configured),
             as_now=lambda terms: _as_now(terms, live(settings)),
             apart=in_own_process(settings.store_url),
         ).run()  # fmt: skip
-
-
-def _keeping(settings: SchedulerSettings, archive: Archive) -> Keeping:
-    kept_in = archive if settings.old_runs == "archive" else None
-    return Keeping(settings.keep_runs, kept_in, settings.keep_evidence, settings.keep_archive)
 
 
 def _as_now(terms: Terms, settings: Settings) -> Terms:

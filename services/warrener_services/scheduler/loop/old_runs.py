@@ -13,10 +13,15 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 import structlog
+from pydantic import ValidationError
 
 from warrener.clock import Clock
 from warrener.housekeeping.archive import Archive
+from warrener.rules.retries import LONGEST
+from warrener.settings.live import overlaid
+from warrener.settings.scheduler import SchedulerSettings
 from warrener.store import Store, Transaction
+from warrener.store.configuration import values_of
 from warrener.store.past import PastRow
 from warrener_services.scheduler.book.book import DEFINED_FOR
 
@@ -28,6 +33,7 @@ _REST = 4
 _REST_AT_LEAST_S = 0.05
 _FIRST_SHARD = 0
 _DEFINITIONS_EVERY_S = 3600.0
+_POLICY = frozenset({"keep_runs", "old_runs", "keep_evidence", "keep_archive"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,14 +50,27 @@ class Keeping:
     evidence: timedelta = timedelta(days=90)
     archived: timedelta | None = None
 
+    @classmethod
+    def of(cls, settings: SchedulerSettings, archive: Archive, configured: Mapping[str, str]) -> Keeping:
+        """Return the policy of a scheduler's settings and the configuration.
+
+        Everything is kept while a value of the policy cannot be read: a newer version may have written it.
+        """
+        try:
+            now = overlaid(settings, {name: configured[name] for name in _POLICY & configured.keys()})
+        except ValidationError:
+            log.warning("nothing leaves the store: its configuration cannot be read; upgrade and restart this program")
+            return cls(evidence=LONGEST)
+        return cls(now.keep_runs, archive if now.old_runs == "archive" else None, now.keep_evidence, now.keep_archive)
+
 
 class OldRuns:
     """Archives and drops old rows, beside the scheduler's loop."""
 
-    def __init__(self, store: Store, clock: Clock, keeping: Callable[[], Keeping]) -> None:
-        """`keeping` returns the present policy."""
+    def __init__(self, store: Store, clock: Clock, keeping: Callable[[Mapping[str, str]], Keeping]) -> None:
+        """`keeping` returns the policy for the configured values. They are read in the store, as gossip may be late."""
         self._store, self._clock, self._told = store, clock, keeping
-        self._keeping = keeping()
+        self._keeping = Keeping()
         self._definitions_s = 0.0
 
     async def run(self, epochs: Mapping[int, int]) -> None:
@@ -65,7 +84,7 @@ class OldRuns:
 
     async def retire(self, epochs: Mapping[int, int]) -> int:
         """Let every row leave whose time has come; return how many left."""
-        self._keeping = self._told()
+        self._keeping = self._told(values_of(await self._store.read(lambda tx: tx.configuration.all())))
         now, gone = self._clock.now(), 0
         before = now - self._keeping.evidence
         await self._store.transact(lambda tx: tx.past.forget(before, STEP_ROWS))

@@ -66,7 +66,7 @@ class SchedulerService:
         broker: Broker,
         clock: Clock,
         terms: Terms,
-        keeping: Callable[[], Keeping] = Keeping,
+        keeping: Callable[[Mapping[str, str]], Keeping] = lambda _: Keeping(),
         *,
         as_now: Callable[[Terms], Terms] = lambda terms: terms,
         apart: Apart | None = None,

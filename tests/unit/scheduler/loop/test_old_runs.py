@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
+from functools import partial
+from pathlib import Path
 
 import pytest
 
 from rig import memory_store
 from warrener.clock import SystemClock
+from warrener.housekeeping.archive import Archive
+from warrener.settings import Settings
 from warrener.store import Changes
 from warrener.store.runs import DefinitionRow
 from warrener_services.scheduler.loop.old_runs import Keeping, OldRuns
@@ -22,5 +26,22 @@ async def test_a_definition_without_runs_leaves_by_the_owner_of_the_first_shard(
         await store.migrate(shards=4)
         unused = DefinitionRow("d", "w", "1", "{}", datetime.now(UTC))
         await store.transact(lambda tx: tx.write(Changes(definitions=[unused])))
-        await OldRuns(store, SystemClock(), lambda: keeping).retire({shard: 1})
+        await OldRuns(store, SystemClock(), lambda _: keeping).retire({shard: 1})
+        assert (await store.read(lambda tx: tx.runs.definition("d")) is not None) is stays
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "stays"),
+    [("keep_runs", "forever", True), ("old_runs", "of a newer version", True), ("log", "of a newer version", False)],
+)
+async def test_the_configuration_in_the_store_holds_before_gossip_has_told_it(
+    tmp_path: Path, name: str, value: str, stays: bool
+) -> None:
+    keeping = partial(Keeping.of, Settings(keep_runs=timedelta(days=30)), Archive(tmp_path, "one"))
+    with memory_store() as store:
+        await store.migrate(shards=4)
+        unused = DefinitionRow("d", "w", "1", "{}", datetime.now(UTC))
+        await store.transact(lambda tx: tx.write(Changes(definitions=[unused])))
+        await store.transact(lambda tx: tx.configuration.set(name, value, datetime.now(UTC)))
+        await OldRuns(store, SystemClock(), keeping).retire({0: 1})
         assert (await store.read(lambda tx: tx.runs.definition("d")) is not None) is stays
