@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -21,7 +22,10 @@ from warrener.gossips.serf import SerfGossip
 from warrener.messages.keys import make_keys, read_signer, read_verifier
 from warrener.runtime.configuration import take_over
 from warrener.settings import Settings
-from warrener.settings.live import LIVE
+from warrener.settings.live import LIVE, live
+from warrener.stores import open_store
+from warrener.stores.copies import bring_store_back, copy_store
+from warrener_services.gossip.pool import ConfigurationReader
 
 WITHIN_S = 30.0
 
@@ -111,10 +115,42 @@ async def test_a_change_reaches_programs_also_when_its_event_is_lost(
 @pytest.mark.serf
 async def test_all_settings_that_can_change_fit_into_one_event(tmp_path: Path) -> None:
     make_keys(tmp_path / "keys")
-    told = ToldConfiguration(version=10**6, values=dict.fromkeys(LIVE, "365 days"))
+    told = ToldConfiguration(version=10**17, values=dict.fromkeys(LIVE, "365 days"))
     settings = Settings(state=tmp_path, agent=f"127.0.0.1:{free_port()}", agent_profile="local")
     async with serf_at(settings) as gossip:
         await gossip.announce(NAME, proved(told, read_signer(tmp_path / "keys")))
+
+
+@pytest.mark.parametrize("changes_before", [0, 2])
+async def test_a_backup_that_comes_back_is_newer_than_all_that_was_told(tmp_path: Path, changes_before: int) -> None:
+    url = Settings(state=tmp_path).store_url
+
+    async def told_after(changes: int) -> ToldConfiguration:
+        async with open_store(url) as store:
+            reader = ConfigurationReader(store, await store.migrate(shards=1))
+            for _ in range(changes):
+                await store.transact(lambda tx: tx.configuration.set("keep_folders", "1h", datetime.now(UTC)))
+            return await reader.read()
+
+    kept = await told_after(changes_before)
+    (tmp_path / "backup").mkdir()
+    await copy_store(url, tmp_path / "backup")
+    for _ in range(2):
+        last = await told_after(3)
+        await bring_store_back(url, tmp_path / "backup")
+        back = await told_after(0)
+        assert back.version > last.version
+        assert back.values == kept.values
+
+
+@pytest.mark.usefixtures("_levels")
+def test_a_value_that_cannot_be_read_takes_no_other_with_it() -> None:
+    settings = Settings()
+    with capture_logs() as logs:
+        take_over(settings, {"keep_folders": "365d", "memory_full": "of a newer version"})
+    assert live(settings) == settings.model_copy(update={"keep_folders": timedelta(days=365)})
+    assert [entry["setting"] for entry in logs if "upgrade and restart" in entry["event"]] == ["memory_full"]
+    take_over(settings, {})
 
 
 @pytest.mark.usefixtures("_levels")

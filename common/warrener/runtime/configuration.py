@@ -17,7 +17,7 @@ from warrener.messages.keys import read_verifier
 from warrener.runtime.logs import set_level
 from warrener.settings import Settings
 from warrener.settings.common import CommonSettings
-from warrener.settings.live import LIVE, configure, live
+from warrener.settings.live import LIVE, configure, live, overlaid
 
 log = structlog.get_logger("warrener.serve")
 
@@ -46,14 +46,19 @@ async def following_configuration(settings: Settings) -> AsyncIterator[None]:
 
 def take_over(settings: CommonSettings, values: Mapping[str, str]) -> None:
     """Apply these values; the program's own settings hold for all others."""
-    try:
-        changed = configure(values)
-        set_level(live(settings).log)
-    except ValidationError:  # of another version of the deployment
-        configure({})
-        log.warning("this program cannot live by the configuration; upgrade and restart it", configured=dict(values))
-        return
+    taken = {name: value for name, value in values.items() if _can_take(settings, name, value)}
+    changed = configure(taken)
+    set_level(live(settings).log)
     if changed:
-        log.warning("took over the configuration", configured=dict(values))
-    for name in values.keys() - LIVE:
-        log.warning("this program cannot change a setting while it runs; upgrade and restart it", setting=name)
+        log.warning("took over the configuration", configured=taken)
+    for name in sorted(values.keys() - taken.keys()):
+        log.warning("this program cannot take over a configured setting; upgrade and restart it", setting=name)
+
+
+def _can_take(settings: CommonSettings, name: str, value: str) -> bool:
+    """Tell whether this version knows a name and its value; another version may have configured them."""
+    try:
+        overlaid(settings, {name: value})
+    except ValidationError:
+        return False
+    return name in LIVE

@@ -14,12 +14,16 @@ from warrener.gossips.serf import SerfGossip
 from warrener.messages.keys import OrderSigner, read_signer
 from warrener.runtime.parts import migrated
 from warrener.settings import Settings
-from warrener.store import Store
+from warrener.store import Deployment, Store
+from warrener.store.configuration import values_of
 from warrener.stores import open_store
 
 from .service import GossipService
 
 log = structlog.get_logger(__name__)
+
+_VERSIONS = 10**9
+"""More changes of the configuration than one incarnation sees."""
 
 
 async def tell_the_pool(settings: Settings, gossip: Gossip, service: GossipService) -> None:
@@ -38,16 +42,19 @@ async def tell_the_pool(settings: Settings, gossip: Gossip, service: GossipServi
 
 async def _tell_configuration(settings: Settings, gossip: SerfGossip, signer: OrderSigner) -> None:
     async with open_store(settings.store) as store:
-        await migrated(store, shards=settings.shards)
-        reader = _Reader(store)
+        reader = ConfigurationReader(store, await migrated(store, shards=settings.shards))
         await tell(gossip, reader.read, signer)
 
 
-class _Reader:
-    """Reads the table; the last values stand in while the store is away."""
+class ConfigurationReader:
+    """Reads the table; the last values stand in while the store is away.
 
-    def __init__(self, store: Store) -> None:
+    A backup brings earlier versions back, which running workers would ignore. So each incarnation begins higher.
+    """
+
+    def __init__(self, store: Store, deployment: Deployment) -> None:
         self._store = store
+        self._first = _VERSIONS * max((one.number for one in deployment.incarnations), default=0)
         self._last = ToldConfiguration(version=0)
 
     async def read(self) -> ToldConfiguration:
@@ -56,6 +63,6 @@ class _Reader:
         except StoreUnavailable as error:
             log.debug("the configuration cannot be read", reason=str(error))
         else:
-            values = {row.name: row.value for row in rows if row.value is not None}
-            self._last = ToldConfiguration(version=max((row.version for row in rows), default=0), values=values)
+            version = self._first + max((row.version for row in rows), default=0)
+            self._last = ToldConfiguration(version=version, values=values_of(rows))
         return self._last
