@@ -10,13 +10,16 @@ from typing import Any
 
 import pytest
 
-from attempts import command_of, end_all
+from attempts import REF, command_of, end_all
+from batch_systems import batch_target
 from jobs import Worker
+from ssh_servers import close_hosts, remote_target, shared_sshd
 from waiting import until
 from warrener.messages.reports import Outcome
 from warrener.performer import Assignment
-from warrener.target import Postponed
+from warrener.target import Job, Lost, Postponed
 from warrener.targets import attempt_folder
+from warrener.targets.batch.system import Answer
 from warrener.worker.attempt import Work
 from warrener.worker.performing import Running
 from warrener_services.job_submission import performer
@@ -89,6 +92,40 @@ async def test_while_the_target_does_not_let_a_job_be_joined(worker, monkeypatch
     with pytest.raises(asyncio.CancelledError):
         await joining
     assert worker.processes_of(left.ref) == []
+
+
+class Full:
+    """A Slurm that takes no more jobs."""
+
+    async def ask(self, question):
+        if question.argv[0] == "sbatch":
+            return question.read(Answer(1, "", "sbatch: error: QOSMaxSubmitJobPerUserLimit"))
+        return question.read(Answer(0, "JOBID|STATE|REASON|NODELIST|NAME\n"))
+
+
+async def test_while_a_batch_system_has_no_room_for_the_intent_of_an_earlier_life(tmp_path):
+    target = batch_target(tmp_path / "site", {}, reach=Full())
+    worker = Worker(tmp_path, target=target)
+    assignment = worker.assignment()
+    job = Job(["true"], worker.run_folder)
+    target._starter.record_intent(target.folder_of(assignment.ref), job, worker.performer._note(assignment))
+    (left,) = await worker.performer.recover()
+    joining = asyncio.create_task(worker.performer.perform(left))
+    await until(lambda: left.progress is not None)
+    cancel(left, joining)
+    await until(joining.done)
+    assert joining.cancelled()
+
+
+async def test_of_an_intent_on_an_ssh_host_just_before_its_channel_is_cut(tmp_path):
+    attempt_folder.record_intent(tmp_path / "attempts" / REF.file_name, Job(["true"], tmp_path / "run"), "a note")
+    said = {"root": str(tmp_path), "batch_system": ""}
+    target = remote_target(shared_sshd().client, shared_sshd().port, said)
+    (left,) = await target.found()
+    await target.end(left, "cancelled")
+    target.close()
+    await until(lambda: target.look([left], 1), lambda states: isinstance(states[REF], Lost))
+    await close_hosts()
 
 
 async def test_while_a_lease_is_written_that_moved_during_the_start(worker, monkeypatch):

@@ -196,7 +196,7 @@ class Looker:
 
     async def _without_end(self, one: Known, signs: Signs) -> State:
         members = self._starter.members_of(one.ref) if signs.owner is None else {signs.owner.member}
-        if not members and not signs.has_begun and not signs.told:
+        if not members and not signs.has_begun and not signs.told and one.told_s is None:
             return _NOT_SUBMITTED
         rows = self._rows_of(signs, members)
         # A job that has begun and waits was put back into the queue; nothing runs twice, so it is gone.

@@ -78,6 +78,8 @@ class RemoteTarget:
         self._turn = asyncio.Lock()
         self._with_secrets: dict[AttemptRef, dict[str, Any]] = {}
         """The started jobs that have secrets, until they are forgotten: only a worker remembers those."""
+        self._to_end: dict[AttemptRef, str] = {}
+        """The jobs that were told to end, with the reason, until they are forgotten."""
         self._token = 0
         self._pieces = asyncio.Semaphore(_PIECES_AT_ONCE)
 
@@ -125,6 +127,7 @@ class RemoteTarget:
 
     async def end(self, job: Started, reason: Literal["cancelled", "not yours"]) -> None:
         await self._ask("end", ref=job.ref, reason=reason)
+        self._to_end[job.ref] = reason
 
     async def found(self) -> Sequence[Started]:
         found: list[Started] = []
@@ -139,6 +142,7 @@ class RemoteTarget:
 
     async def forget(self, job: Started) -> None:
         self._with_secrets.pop(job.ref, None)
+        self._to_end.pop(job.ref, None)
         await self._ask("forget", ref=job.ref)
 
     async def fill(self, run: PurePath, folder: PurePath, files: Sequence[JobFile]) -> Collection[str]:
@@ -199,9 +203,12 @@ class RemoteTarget:
                 self._channel = await self._connect()
                 if self._token:
                     await self._channel.ask("act_as", token=self._token)
-                for said in self._with_secrets.values():  # its program is new, and a job may ask it for them
+                for said in list(self._with_secrets.values()):  # its program is new, and a job may ask for them
                     with suppress(TaskFailed, OSError):  # that job waits in vain, and says so
                         await self._channel.ask("start", **said)
+                for ref, reason in list(self._to_end.items()):  # it would wait for one that never began
+                    with suppress(OSError):
+                        await self._channel.ask("end", ref=ref, reason=reason)
             return self._channel
 
 
