@@ -36,14 +36,14 @@ _COMPARED = frozenset({Cause.ENV, Cause.STAGE})
 def worker_died(tick: Tick, worker: str, boot: str, tasks: Collection[TaskRef]) -> None:
     """Give a host a strike for a worker's life that ended while it held these tasks.
 
-    A strike after that life was last heard is for the same trouble: for another worker of a host that has lost its
-    power, or by another scheduler, which has noticed the death in its own shards.
+    A strike in this tick, or after that life was last heard, is for the same trouble: for another worker of a host that
+    has lost its power, or by another scheduler, which has noticed the death in its own shards.
     """
     known = tick.book.fleet.get(worker)
     if known is None or not tick.book.troubles.is_new_life(boot):
         return
     penalty = tick.book.fleet.restraints.penalties.get(known.host)
-    if penalty is None or penalty.at <= known.last_heard(boot):
+    if penalty is None or (penalty.at <= known.last_heard(boot) and penalty.at < tick.now):
         _strike(tick, known.host, tasks, f"its worker {worker} died")
 
 

@@ -142,6 +142,21 @@ def test_each_life_of_a_crash_loop_is_a_strike_though_it_is_heard_only_once(rig:
         assert [penalty.strikes for penalty in rig.do(lambda tx: tx.restraints.penalties())] == [life]
 
 
+def test_a_restart_is_one_strike_though_a_busy_scheduler_hears_both_lives_at_once(rig: Rig) -> None:
+    before, after = [], []
+    for name in "abc":
+        old, new = jobber(name, boot=f"b{name}"), jobber(name, boot=f"c{name}")
+        old.host = new.host = "meadow"
+        rig.hire(old)
+        _, held = rig.start(old)
+        life = EndedLife(boot=f"b{name}", run=held.run, n=held.n, attempt=held.attempt, token=held.token)
+        before.append(old.beat(held))
+        after.append(new.beat(ended=[life]))
+    rig.now += timedelta(seconds=8)
+    rig.deliver(*before, *after)
+    assert [penalty.strikes for penalty in rig.do(lambda tx: tx.restraints.penalties())] == [1]
+
+
 def stage_at(rig: Rig, hand: Hand, outcome: Outcome, *, workflow: str, **more: Any) -> None:
     rig.submit({workflow: {"stage": [{"from": "file:/tmp/x", "to": "x"}]}})
     rig.deliver(hand.report(rig.grant(hand, rig.take_order(workflow)), outcome, **more))
