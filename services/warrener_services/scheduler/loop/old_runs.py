@@ -84,7 +84,7 @@ class OldRuns:
 
     async def retire(self, epochs: Mapping[int, int]) -> int:
         """Let every row leave whose time has come; return how many left."""
-        self._keeping = self._told(values_of(await self._store.read(lambda tx: tx.configuration.all())))
+        self._keeping = await self._policy()
         now, gone = self._clock.now(), 0
         before = now - self._keeping.evidence
         await self._store.transact(lambda tx: tx.past.forget(before, STEP_ROWS))
@@ -92,6 +92,8 @@ class OldRuns:
             for shard, epoch in epochs.items():
                 while number := await self._paced_step(shard, epoch, now - self._keeping.runs):
                     gone += number
+                    if await self._policy() != self._keeping:  # somebody may be correcting a mistake
+                        return gone
             gone += await self._drop_definitions(epochs, self._keeping.runs)
         if self._keeping.archive is not None and self._keeping.archived is not None:
             old = await asyncio.to_thread(self._keeping.archive.forget, now - self._keeping.archived)
@@ -100,6 +102,9 @@ class OldRuns:
         if gone:
             log.info("finished runs left the store", rows=gone, archived=self._keeping.archive is not None)
         return gone
+
+    async def _policy(self) -> Keeping:
+        return self._told(values_of(await self._store.read(lambda tx: tx.configuration.all())))
 
     async def _drop_definitions(self, epochs: Mapping[int, int], kept: timedelta) -> int:
         """Drop the definitions without runs, once an hour; one scheduler does it for all.

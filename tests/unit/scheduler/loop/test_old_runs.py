@@ -45,3 +45,17 @@ async def test_the_configuration_in_the_store_holds_before_gossip_has_told_it(
         await store.transact(lambda tx: tx.configuration.set(name, value, datetime.now(UTC)))
         await OldRuns(store, SystemClock(), keeping).retire({0: 1})
         assert (await store.read(lambda tx: tx.runs.definition("d")) is not None) is stays
+
+
+async def test_a_purge_stops_when_its_policy_is_corrected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    steps = [500, 500, 0]
+
+    async def step(*_: object) -> int:
+        await store.transact(lambda tx: tx.configuration.set("keep_runs", "forever", datetime.now(UTC)))
+        return steps.pop(0)
+
+    monkeypatch.setattr(OldRuns, "_step", step)
+    keeping = partial(Keeping.of, Settings(keep_runs=timedelta(hours=1)), Archive(tmp_path, "one"))
+    with memory_store() as store:
+        await store.migrate(shards=4)
+        assert await OldRuns(store, SystemClock(), keeping).retire({0: 1}) == 500
