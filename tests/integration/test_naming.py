@@ -50,6 +50,12 @@ def test_addresses_are_told_without_logins_and_files_of_a_host_not_at_all() -> N
     assert (alone.broker, alone.store, alone.gateway) == ("", "", "")
 
 
+@pytest.mark.parametrize("login", ["u:can/ary", "u:can#ary", "u:can?ary", "u:can@ary", "me@srv:canary", "u"])
+def test_no_part_of_an_odd_password_is_told(login: str) -> None:
+    store = f"postgresql://{login}@db:5432/w?sslrootcert=/home/me@lab/ca.crt"
+    assert deployment_of(Settings(store=store)).store == "postgresql://db:5432/w"
+
+
 def test_an_answer_is_small_and_proved(tmp_path: Path) -> None:
     make_keys(tmp_path)
     make_keys(tmp_path / "other")

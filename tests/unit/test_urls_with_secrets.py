@@ -31,6 +31,7 @@ def gateway(url: str) -> None:
     [
         (open_store, "postgresql//hare:sesame@db/warrener"),
         (open_store, "postgresql://hare:x@db:sesame/warrener"),
+        (open_store, "postgresql://hare:open@sesame@db/warrener"),
         (open_store, "mysql://hare:sesame@db/warrener"),
         (open_store, "hare:sesame@db"),
         (open_store, "postgresql://hare@db/warrener?password=sesame"),

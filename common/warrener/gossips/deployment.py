@@ -7,6 +7,7 @@ the passwords of others. The asking program checks the answer with `orders.pub`,
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 from typing import Literal
@@ -35,6 +36,9 @@ _LONGEST_PAUSE_S = 10.0
 """Between the questions of one program: each reaches the whole pool."""
 
 log = structlog.get_logger("warrener.agent")
+
+_LOGIN = re.compile(r"://(?:[^:/@]*:[^@]*@)?(?:[^/?#]*@)?")
+"""The login of a URL. A store's password may have `/`, `?` and `#`, where `urlsplit` would see the host end."""
 
 
 class FoundDeployment(Body):
@@ -138,10 +142,10 @@ def with_found(settings: Settings, found: FoundDeployment) -> Settings:
 
 def _told(url: str, scheme: str) -> str:
     """Return a URL without its login; empty for a URL of another kind."""
-    parts = urlsplit(url)
+    parts = urlsplit(_LOGIN.sub("://", url, count=1))
     if not parts.scheme.startswith(scheme) or not parts.hostname:
         return ""
-    return urlunsplit(parts._replace(netloc=parts.netloc.rpartition("@")[2], query="", fragment=""))
+    return urlunsplit(parts._replace(query="", fragment=""))
 
 
 def _with_login(url: str, login: str, variable: str) -> str:

@@ -18,7 +18,7 @@ from warrener.settings import Settings
 from warrener.settings.common import CommonSettings
 
 _SECRET = frozenset({"token", "broker_login", "store_login", "webhook"})
-_WITH_LOGIN = frozenset({"broker", "store", "gossip"})
+_WITH_LOGIN = frozenset({"broker", "store", "gossip", "gateway", "mail_servers"})
 _COMPUTED = {"state": "~/.local/state/warrener", "host": "the host's name", "slots": "the number of CPUs, at least 2"}
 _FOREVER = frozenset({"keep_runs", "keep_archive"})
 
@@ -68,7 +68,7 @@ def value_text(name: str, value: Any) -> str:
     if isinstance(value, timedelta):
         return duration_text(value.total_seconds()) if value.days else f"{value.total_seconds():g}s"
     if isinstance(value, tuple):
-        return (":" if name == "stage_roots" else ",").join(map(str, value))
+        return (":" if name == "stage_roots" else ",").join(value_text(name, one) for one in value)
     text = redacted(str(value).lower() if isinstance(value, bool) else str(value))
     return _without_login(text) if name in _WITH_LOGIN else text
 

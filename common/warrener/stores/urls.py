@@ -30,6 +30,8 @@ def read_url(text: str) -> URL:
         url = make_url(text)
         if url.get_backend_name() in ("postgresql", "postgres"):
             _refuse_unknown(url)
+            if "@" in (url.host or ""):  # the rest of a password, which errors would show as the host
+                raise InvalidSettings("WARRENER_STORE has an @ in its password; write it as %40")
             return url
     except (ValueError, ArgumentError):
         pass  # its text may quote the password: the cause is not kept

@@ -90,6 +90,7 @@ def test_an_empty_variable_is_not_the_current_folder(monkeypatch: pytest.MonkeyP
         ("store", "postgresql://h/db?password=canary", "postgresql://h/db?password=***"),
         ("store", "postgresql://h:1/db?password=can@ary", "postgresql://h:1/db?password=***"),
         ("store", "sqlite:////home/me@lab/w.db", "sqlite:////home/me@lab/w.db"),
+        ("mail_servers", "smtp://u:can/ary@h:587,smtp://u@h", "smtp://u:***@h:587,smtp://u@h"),
         ("webhook", "https://hooks.example.org/T0/canary", "(secret)"),
         ("keep_runs", "47h", "1d23h"),
         ("keep_runs", "forever", "forever"),
