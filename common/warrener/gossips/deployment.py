@@ -37,7 +37,7 @@ _LONGEST_PAUSE_S = 10.0
 
 log = structlog.get_logger("warrener.agent")
 
-_LOGIN = re.compile(r"://(?:[^:/@]*:[^@]*@)?(?:[^/?#]*@)?")
+_LOGIN = re.compile(r"\A([^:/]*://)(?:[^:/@]*:[^@]*@)?(?:[^/?#]*@)?")
 """The login of a URL. A store's password may have `/`, `?` and `#`, where `urlsplit` would see the host end."""
 
 
@@ -142,7 +142,7 @@ def with_found(settings: Settings, found: FoundDeployment) -> Settings:
 
 def _told(url: str, scheme: str) -> str:
     """Return a URL without its login; empty for a URL of another kind."""
-    parts = urlsplit(_LOGIN.sub("://", url, count=1))
+    parts = urlsplit(_LOGIN.sub(r"\1", url))
     if not parts.scheme.startswith(scheme) or not parts.hostname:
         return ""
     return urlunsplit(parts._replace(query="", fragment=""))
