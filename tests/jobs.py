@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from pathlib import Path
 
 import pytest
 
+from attempts import command_of
+from waiting import until
 from warrener.errors import TaskFailed
 from warrener.files.site import Site
 from warrener.ids import AttemptRef, BootId, WorkerName
@@ -59,6 +62,16 @@ class Worker:
         with pytest.raises(TaskFailed) as failed:
             await self.performer.perform(assignment)
         return failed.value
+
+    async def leave(self, script: str, **body) -> Path:
+        """Begin a job, and end this life while it runs; return the attempt's folder."""
+        assignment = self.assignment(script, **body)
+        folder = self.site.attempts / assignment.ref.file_name
+        performing = asyncio.create_task(self.performer.perform(assignment))
+        await until(lambda: command_of(folder))
+        performing.cancel()
+        await asyncio.wait({performing})
+        return folder
 
     def processes_of(self, ref: AttemptRef) -> list[str]:
         return running(str(self.site.outputs / ref.file_name))

@@ -286,13 +286,6 @@ class TestCancelled:
 
 
 class TestRecovered:
-    async def left_by(self, worker, script, **body):
-        assignment = worker.assignment(script, **body)
-        performing = asyncio.create_task(worker.performer.perform(assignment))
-        await until(lambda: command_of(worker.site.attempts / assignment.ref.file_name))
-        performing.cancel()
-        await asyncio.wait({performing})
-
     def intent_of_0_1_0(self, worker, assignment):
         folder = worker.site.attempts / assignment.ref.file_name
         folder.mkdir(parents=True)
@@ -306,7 +299,7 @@ class TestRecovered:
         return folder
 
     async def test_what_the_job_did_to_its_files_is_kept(self, worker):
-        await self.left_by(worker, f"echo changed > x; touch done; {WAIT_FOR_GO}; cat x", files={"x": "first"})
+        await worker.leave(f"echo changed > x; touch done; {WAIT_FOR_GO}; cat x", files={"x": "first"})
         await until((worker.run_folder / "done").exists)
         next_life = worker.again()
         (left,) = await next_life.performer.recover()
@@ -378,12 +371,12 @@ class TestRecovered:
         assert await worker.performer.perform(left) == 7
 
     async def test_another_worker_of_the_site_leaves_it_alone(self, worker):
-        await self.left_by(worker, "sleep 3")
+        await worker.leave("sleep 3")
         assert await worker.again("job-there").performer.recover() == []
 
     async def test_a_job_that_cannot_be_joined_is_stopped(self, worker):
         worker.hide("db", "canary-7261")
-        await self.left_by(worker, "sleep 300", env={"P": "secret://db"})
+        await worker.leave("sleep 300", env={"P": "secret://db"})
         (worker.secrets / "db").unlink()
         next_life = worker.again()
         (left,) = await next_life.performer.recover()
@@ -391,7 +384,7 @@ class TestRecovered:
         assert worker.processes_of(left.ref) == []
 
     async def test_a_job_that_is_cancelled_before_it_is_joined_is_stopped(self, worker):
-        await self.left_by(worker, "sleep 300")
+        await worker.leave("sleep 300")
         next_life = worker.again()
         (left,) = await next_life.performer.recover()
         left.log = next_life.log

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from attempts import REF, command_of, end_all
+from attempts import REF, end_all
 from batch_systems import batch_target
 from jobs import Worker
 from ssh_servers import close_hosts, remote_target, shared_sshd
@@ -47,17 +47,6 @@ class Held:
         return self._function(*given, **more)
 
 
-async def left_by(worker: Worker, script: str) -> Path:
-    """Begin a job, and end the life of its worker; return the attempt's folder."""
-    assignment = worker.assignment(script)
-    folder = worker.site.attempts / assignment.ref.file_name
-    performing = asyncio.create_task(worker.performer.perform(assignment))
-    await until(lambda: command_of(folder))
-    performing.cancel()
-    await asyncio.wait({performing})
-    return folder
-
-
 def cancel(assignment: Assignment, performing: asyncio.Task[Any]) -> None:
     assignment.stop = "cancelled"
     performing.cancel()
@@ -65,7 +54,7 @@ def cancel(assignment: Assignment, performing: asyncio.Task[Any]) -> None:
 
 @pytest.mark.parametrize("reason", ["cancelled", "not yours"])
 async def test_before_a_job_is_joined_that_ended_in_an_earlier_life(worker, reason):
-    folder = await left_by(worker, f"while [ ! -e go ]; do sleep 0.02; done; {SEVEN}")
+    folder = await worker.leave(f"while [ ! -e go ]; do sleep 0.02; done; {SEVEN}")
     (worker.run_folder / "go").touch()
     await until((folder / "end.json").exists)
     next_life = worker.again()
@@ -78,7 +67,7 @@ async def test_before_a_job_is_joined_that_ended_in_an_earlier_life(worker, reas
 
 
 async def test_while_the_target_does_not_let_a_job_be_joined(worker, monkeypatch):
-    await left_by(worker, "sleep 300")
+    await worker.leave("sleep 300")
     next_life = worker.again()
     (left,) = await next_life.performer.recover()
 
