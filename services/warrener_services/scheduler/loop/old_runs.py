@@ -54,12 +54,13 @@ class Keeping:
     def of(cls, settings: SchedulerSettings, archive: Archive, configured: Mapping[str, str]) -> Keeping:
         """Return the policy of a scheduler's settings and the configuration.
 
-        Everything is kept while a value of the policy cannot be read: a newer version may have written it.
+        While a value of the policy cannot be read, runs and archives are kept, and evidence for the longest time: a
+        newer version may have written it.
         """
         try:
             now = overlaid(settings, {name: configured[name] for name in _POLICY & configured.keys()})
         except ValidationError:
-            log.warning("nothing leaves the store: its configuration cannot be read; upgrade and restart this program")
+            log.warning("no run leaves the store: its configuration cannot be read; upgrade and restart this program")
             return cls(evidence=LONGEST)
         return cls(now.keep_runs, archive if now.old_runs == "archive" else None, now.keep_evidence, now.keep_archive)
 
@@ -93,6 +94,7 @@ class OldRuns:
                 while number := await self._paced_step(shard, epoch, now - self._keeping.runs):
                     gone += number
                     if await self._policy() != self._keeping:  # somebody may be correcting a mistake
+                        log.info("a purge stopped: its policy has changed", rows=gone)
                         return gone
             gone += await self._drop_definitions(epochs, self._keeping.runs)
         if self._keeping.archive is not None and self._keeping.archived is not None:
