@@ -7,7 +7,6 @@ the passwords of others. The asking program checks the answer with `orders.pub`,
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 from typing import Literal
@@ -25,6 +24,7 @@ from warrener.messages.keys import OrderSigner, OrderVerifier, read_verifier
 from warrener.messages.wire import Body
 from warrener.patience import Pauses
 from warrener.settings import Settings
+from warrener.values.logins import without_login
 
 QUERY = "warrener-find"
 MAX_BYTES = 900
@@ -36,9 +36,6 @@ _LONGEST_PAUSE_S = 10.0
 """Between the questions of one program: each reaches the whole pool."""
 
 log = structlog.get_logger("warrener.agent")
-
-_LOGIN = re.compile(r"\A([^:/]*://)(?:[^:/@]*:[^@]*@)?(?:[^/?#]*@)?")
-"""The login of a URL. A store's password may have `/`, `?` and `#`, where `urlsplit` would see the host end."""
 
 
 class FoundDeployment(Body):
@@ -142,7 +139,7 @@ def with_found(settings: Settings, found: FoundDeployment) -> Settings:
 
 def _told(url: str, scheme: str) -> str:
     """Return a URL without its login; empty for a URL of another kind."""
-    parts = urlsplit(_LOGIN.sub(r"\1", url))
+    parts = urlsplit(without_login(url))
     if not parts.scheme.startswith(scheme) or not parts.hostname:
         return ""
     return urlunsplit(parts._replace(query="", fragment=""))

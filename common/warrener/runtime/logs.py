@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import logging
-import re
 import sys
 from typing import Any, TextIO
 
 import structlog
 
+from warrener.values.logins import with_hidden_passwords
+
 LEVELS = ("debug", "info", "warning", "error")
 
-_PASSWORD = re.compile(r"(://[^\s:/@]*):[^\s/@]+@")
 _OURS = ("warrener", "warrener_services")
 _CHATTY = ("aio_pika", "aiormq", "asyncio", "httpx", "httpcore", "uvicorn.access", "asyncssh", "sqlalchemy", "alembic")
 
@@ -60,7 +60,7 @@ def set_level(level: str) -> bool:
 
 def hide_passwords(_logger: object, _method: str, line: Any) -> str:
     """Replace the password in every URL of a finished line, also in tracebacks."""
-    return _PASSWORD.sub(r"\1:***@", str(line))
+    return with_hidden_passwords(str(line))
 
 
 def _rendered(out: TextIO) -> list[Any]:

@@ -16,6 +16,7 @@ from warrener.rules.alerts import redacted
 from warrener.rules.retries import duration_text
 from warrener.settings import Settings
 from warrener.settings.common import CommonSettings
+from warrener.values.logins import with_hidden_login
 
 _SECRET = frozenset({"token", "broker_login", "store_login", "webhook"})
 _WITH_LOGIN = frozenset({"broker", "store", "gossip", "gateway", "mail_servers"})
@@ -70,14 +71,4 @@ def value_text(name: str, value: Any) -> str:
     if isinstance(value, tuple):
         return (":" if name == "stage_roots" else ",").join(value_text(name, one) for one in value)
     text = redacted(str(value).lower() if isinstance(value, bool) else str(value))
-    return _without_login(text) if name in _WITH_LOGIN else text
-
-
-def _without_login(url: str) -> str:
-    """Hide a URL's password, whatever characters it has, or its key."""
-    scheme, _, rest = url.partition("://")
-    login, _, place = rest.rpartition("@")
-    user, has_password, _ = login.partition(":")
-    if has_password:
-        return f"{scheme}://{user}:***@{place}"
-    return f"{scheme}://***@{place}" if login and scheme == "serf" else url
+    return with_hidden_login(text) if name in _WITH_LOGIN else text

@@ -30,7 +30,8 @@ def read_url(text: str) -> URL:
         url = make_url(text)
         if url.get_backend_name() in ("postgresql", "postgres"):
             _refuse_unknown(url)
-            if "@" in (url.host or ""):  # the rest of a password, which errors would show as the host
+            if "@" in (url.host or "") or "/" in (url.database or "").partition("@")[2]:
+                # The rest of a password, which errors would show as the host and the database.
                 raise InvalidSettings("WARRENER_STORE has an @ in its password; write it as %40")
             return url
     except (ValueError, ArgumentError):

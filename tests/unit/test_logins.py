@@ -1,0 +1,50 @@
+"""No part of a password in a URL reaches a log, an alert, a listing or another program."""
+
+from __future__ import annotations
+
+import pytest
+
+from warrener.errors import InvalidSettings
+from warrener.gossips.deployment import deployment_of
+from warrener.rules.alerts import redacted
+from warrener.runtime.logs import hide_passwords
+from warrener.settings import Settings
+from warrener.settings.shown import value_text
+from warrener.stores.urls import read_url
+
+ACCEPTED = ["sesame", "ses/ame", "/ses/ame/", "ses?ame", "ses#ame", "ses:ame", "ses/ame==", "sesame" * 200]
+REFUSED = ["ses@ame", "ses@am/e"]
+
+
+def url_with(password: str) -> str:
+    return f"postgresql://doe:{password}@db:5432/warrener"
+
+
+@pytest.mark.parametrize("password", [*ACCEPTED, "ses@ame"], ids=lambda password: password[:12])
+def test_a_log_and_an_alert_hide_it(password):
+    text, shown = (f"cannot reach {url_with(one)} as me@here" for one in (password, "***"))
+    assert hide_passwords(None, "info", text) == shown
+    assert redacted(text) == shown
+
+
+@pytest.mark.parametrize("text", ["http://host:8080/users/me@here", "http://[::1]:80/a@b", "ssh://git@host:22/a"])
+def test_a_port_is_no_password(text):
+    assert hide_passwords(None, "info", text) == text
+
+
+@pytest.mark.parametrize("password", [*ACCEPTED, *REFUSED, "80/ame", "ses//ame"], ids=lambda password: password[:12])
+def test_a_listing_hides_it_and_gossip_leaves_it_out(password):
+    assert value_text("store", url_with(password)) == url_with("***")
+    assert deployment_of(Settings.model_construct(store=url_with(password))).store == "postgresql://db:5432/warrener"
+
+
+@pytest.mark.parametrize("password", REFUSED)
+def test_one_whose_end_would_pass_for_the_host_is_refused(password):
+    with pytest.raises(InvalidSettings, match="write it as %40"):
+        read_url(url_with(password))
+
+
+def test_the_name_of_a_database_may_have_an_at_sign():
+    url = "postgresql://doe:sesame@db/runs@lab"
+    assert read_url(url).database == "runs@lab"
+    assert deployment_of(Settings.model_construct(store=url)).store == "postgresql://db/runs@lab"
