@@ -16,12 +16,13 @@ from warrener.rules.alerts import redacted
 from warrener.rules.retries import duration_text
 from warrener.settings import Settings
 from warrener.settings.common import CommonSettings
+from warrener.settings.texts import OR_FOREVER
 from warrener.values.logins import with_hidden_login
 
 _SECRET = frozenset({"token", "broker_login", "store_login", "webhook"})
 _WITH_LOGIN = frozenset({"broker", "store", "gossip", "gateway", "mail_servers"})
 _COMPUTED = {"state": "~/.local/state/warrener", "host": "the host's name", "slots": "the number of CPUs, at least 2"}
-_FOREVER = frozenset({"keep_runs", "keep_archive"})
+_FOREVER = frozenset(name for name, field in Settings.model_fields.items() if OR_FOREVER in field.metadata)
 
 GROUPS: Mapping[str, type[CommonSettings]] = MappingProxyType(
     {

@@ -40,5 +40,7 @@ Name = Annotated[str, AfterValidator(_checked)]
 OptionalPath = Annotated[Path | None, BeforeValidator(lambda value: value or None)]
 """A path. An empty variable is like none; it does not mean the current folder."""
 
-KeptFor = Annotated[PositiveDuration | None, BeforeValidator(lambda value: None if value == "forever" else value)]
+OR_FOREVER = BeforeValidator(lambda value: None if value == "forever" else value)
+
+KeptFor = Annotated[PositiveDuration | None, OR_FOREVER]
 """How long something is kept; None, written `forever`, has no end."""
