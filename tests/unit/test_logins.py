@@ -11,13 +11,14 @@ from warrener.runtime.logs import hide_passwords
 from warrener.settings import Settings
 from warrener.settings.shown import value_text
 from warrener.stores.urls import read_url
+from warrener.values.logins import without_login
 
 ACCEPTED = ["sesame", "ses/ame", "/ses/ame/", "ses?ame", "ses#ame", "ses:ame", "ses/ame==", "sesame" * 200]
-REFUSED = ["ses@ame", "ses@am/e"]
+REFUSED = ["ses@ame", "ses@am/e", "ses@am?e"]
 
 
-def url_with(password: str) -> str:
-    return f"postgresql://doe:{password}@db:5432/warrener"
+def url_with(password: str, user: str = "doe") -> str:
+    return f"postgresql://{user}:{password}@db:5432/warrener"
 
 
 @pytest.mark.parametrize("password", [*ACCEPTED, "ses@ame"], ids=lambda password: password[:12])
@@ -48,3 +49,25 @@ def test_the_name_of_a_database_may_have_an_at_sign():
     url = "postgresql://doe:sesame@db/runs@lab"
     assert read_url(url).database == "runs@lab"
     assert deployment_of(Settings.model_construct(store=url)).store == "postgresql://db/runs@lab"
+
+
+@pytest.mark.parametrize("user", ["doe@lab", "doe[1]", "token_reader"])
+@pytest.mark.parametrize("password", ["sesame", "se/same==", "ses?ame"])
+def test_whatever_the_user_is_called(user, password):
+    url, shown = url_with(password, user), url_with("***", user)
+    assert hide_passwords(None, "info", url) == redacted(url) == value_text("store", url) == shown
+    assert without_login(url) == "postgresql://db:5432/warrener"
+
+
+@pytest.mark.parametrize("url", ["amqp://mq:5672/v@lab", "amqp://[::1]/v@lab", "https://gw/~me@lab/api"])
+def test_an_at_sign_in_the_path_of_another_server_ends_no_login(url):
+    assert without_login(url) == url
+
+
+def test_a_broker_whose_login_cannot_be_read_is_not_told():
+    assert without_login("amqp://doe:ses/ame@mq/") == ""
+
+
+@pytest.mark.parametrize("text", ['{"url":"http://h:80","dir":"/a","password":"%s"}', "http://h:80?password=%s"])
+def test_a_url_before_another_secret_does_not_cut_it(text):
+    assert redacted(text % "se/sa@me") == text % "***"

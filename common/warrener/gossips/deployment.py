@@ -139,10 +139,8 @@ def with_found(settings: Settings, found: FoundDeployment) -> Settings:
 
 def _told(url: str, scheme: str) -> str:
     """Return a URL without its login; empty for a URL of another kind."""
-    parts = urlsplit(without_login(url))
-    if not parts.scheme.startswith(scheme) or not parts.hostname:
-        return ""
-    return urlunsplit(parts._replace(query="", fragment=""))
+    address = without_login(url)
+    return address if address.startswith(scheme) else ""
 
 
 def _with_login(url: str, login: str, variable: str) -> str:

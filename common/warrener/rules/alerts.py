@@ -19,7 +19,7 @@ from enum import StrEnum
 from types import MappingProxyType
 
 from warrener.ids import DEFAULT_PROJECT
-from warrener.values.logins import with_hidden_passwords
+from warrener.values import logins
 
 MAX_LINE = 500
 """The most characters of each line of an alert."""
@@ -180,8 +180,9 @@ _STEERING = re.compile(
 # surrogates, which no encoding takes.
 _BAD = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u202a-\u202e\u2060-\u2069\ufeff\ud800-\udfff]")
 _SECRETS = re.compile(
-    r"""
-    (?P<name>(?:password|passwd|secret|token|(?:api|access|auth)[_-]?key)[\w-]{0,20}["']?\s{0,3}[=:]\s{0,3}["']?)
+    logins.IN_A_TEXT
+    + r"""
+    | (?P<name>(?:password|passwd|secret|token|(?:api|access|auth)[_-]?key)[\w-]{0,20}["']?\s{0,3}[=:]\s{0,3}["']?)
       (?:(?<=")(?:\\.|[^"\\\n]){1,500} | (?<=')(?:\\.|[^'\\\n]){1,500} | [^\s"';&]{1,500})
     | (?P<scheme>\b(?:bearer|basic)\s)[A-Za-z0-9+/=._~-]{8,2000}
     | \b(?:AKIA[0-9A-Z]{16}|gh[pousr]_[A-Za-z0-9]{20,255}|glpat-[\w-]{20,100}|xox[abprs]-[\w-]{10,200})
@@ -216,11 +217,13 @@ def one_line(text: str, most: int) -> str:
 def redacted(text: str) -> str:
     """Hide text that looks like a password, token or key."""
     folded = text.casefold()
-    return _SECRETS.sub(_hide, with_hidden_passwords(text)) if any(word in folded for word in _TELLING) else text
+    return _SECRETS.sub(_hide, text) if any(word in folded for word in _TELLING) else text
 
 
 def _hide(found: re.Match[str]) -> str:
-    kept = found["name"] or found["scheme"]
+    kept = found["url"] or found["name"] or found["scheme"]
+    if found["url"]:
+        return f"{kept}:{_HIDDEN}@"
     return f"{kept or ''}{_HIDDEN}"
 
 

@@ -11,6 +11,7 @@ from sqlalchemy.exc import (
 )
 
 from warrener.errors import InvalidSettings
+from warrener.values.logins import is_cut_short
 
 _FILE = "sqlite:///"
 _PARAMETERS = {"sslmode", "sslrootcert", "sslcert", "sslkey", "sslcrl"}
@@ -30,8 +31,7 @@ def read_url(text: str) -> URL:
         url = make_url(text)
         if url.get_backend_name() in ("postgresql", "postgres"):
             _refuse_unknown(url)
-            if "@" in (url.host or "") or "/" in (url.database or "").partition("@")[2]:
-                # The rest of a password, which errors would show as the host and the database.
+            if is_cut_short(text):  # errors would show the rest of the password as the host
                 raise InvalidSettings("WARRENER_STORE has an @ in its password; write it as %40")
             return url
     except (ValueError, ArgumentError):

@@ -1,22 +1,46 @@
 """The logins in URLs, kept from those who must not read them.
 
-A password may have `/`, `?` and `#`, where `urlsplit` would see the host end: the store's driver accepts them.
+The store's driver accepts `/`, `?` and `#` in a password, where `urlsplit` and all other clients see the host end.
 """
 
 from __future__ import annotations
 
 import re
+from urllib.parse import urlsplit, urlunsplit
 
-_LOGIN = re.compile(r"\A([^:/]*://)(?:[^:/@]*:[^@]*@)?(?:[^=]*@(?=[^/?#@]*/))?(?:[^/?#]*@)?")
-"""A user and a password up to the first `@`; then what a password with `@` leaves before the host."""
+IN_A_TEXT = r"""
+    (?P<url>://(?!\[)[^\s:/]*+) :
+    (?: [^\s/@]++ | (?!\d{1,5}[/?#]) [^\s/@"']*+ (?:/(?!/)[^\s/@"']*+)+ )
+    @ (?:[^\s/@"']*+@)*
+"""
+"""The password of a URL in a text, as a verbose pattern. Digits and a `/` behind the colon are a port and a path."""
 
-_PASSWORD = re.compile(r"(://[^\s:/@\[]*+):(?!@|\d{1,5}/)[^\s/@]*+(?:/(?!/)[^\s/@]*+)*@(?:[^\s/@\"']*+@)*")
-"""In a text, digits and a `/` behind the colon are taken for a port and a path."""
+_PASSWORD = re.compile(IN_A_TEXT, re.VERBOSE)
+_STORE_LOGIN = re.compile(
+    r"""
+    \A (postgres[^:/]*://)
+    [^:/]* (?: : (?!\d{1,5}/[^@?]*\?ssl) [^@]* )? @    # as the driver reads it, but for an @ in a certificate's path
+    (?P<rest> [^=]*@(?=[^/?#@]*/) | [^/]*@ )?          # the rest of a password with @
+    """,
+    re.VERBOSE,
+)
 
 
 def without_login(url: str) -> str:
-    """Return the address in a URL, for other programs."""
-    return _LOGIN.sub(r"\1", url)
+    """Return the server and the path of a URL, for other programs; empty if it names no server that can be read."""
+    try:
+        parts = urlsplit(_STORE_LOGIN.sub(r"\1", url))
+        if not parts.hostname or parts.port == 0:  # what follows the colon of a mistyped login raises as a port
+            return ""
+    except ValueError:
+        return ""
+    return urlunsplit((parts.scheme, parts.netloc.rpartition("@")[2], parts.path, "", ""))
+
+
+def is_cut_short(store: str) -> bool:
+    """Return whether the driver would take the end of a store's password for its host, because of an `@` in it."""
+    login = _STORE_LOGIN.match(store)
+    return login is not None and login["rest"] is not None
 
 
 def with_hidden_login(url: str) -> str:
