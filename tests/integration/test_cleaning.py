@@ -56,6 +56,7 @@ def housekeeper(site: Site, broker: MemoryBroker, keys: Path, name: str = "w1") 
     )
 
 
+@pytest.mark.usefixtures("wrong_clock")
 async def test_folders_go_when_a_scheduler_says_that_their_runs_are_over(tmp_path: Path) -> None:
     site, keys = Site("s1", tmp_path / "site"), tmp_path / "keys"
     make_keys(keys)

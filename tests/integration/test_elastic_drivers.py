@@ -148,6 +148,7 @@ async def test_an_id_that_another_process_has_by_now_is_not_signalled(pool: Pool
     await counts(driver, 0)
 
 
+@pytest.mark.usefixtures("wrong_clock")
 async def test_who_drains_counts_as_leaving_and_is_stopped_when_patience_ends(pool: Pool) -> None:
     pool.environment["STUBBORN"] = "yes"
     driver = pool.driver()

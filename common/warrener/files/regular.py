@@ -44,6 +44,18 @@ def sync_disk(folder: int) -> None:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
+def disk_time_s(folder: Path | int) -> float:
+    """Return the present time by the clock that stamps the files in a folder, in seconds since 1970; raises OSError.
+
+    The age of a file is counted from this: the clock of a file server need not be that of this host. It touches the
+    folder, which a full disk allows as well. Where it may not, the folder's last change counts, so no age is too high.
+    A path is followed through links: give the descriptor of a folder that a job could replace.
+    """
+    with contextlib.suppress(OSError):
+        os.utime(folder)
+    return os.stat(folder).st_ctime  # noqa: PTH116 - it may be a descriptor
+
+
 def open_regular(path: Path | str, *, folder: int | None = None) -> BinaryIO:
     """Open a regular file to read; raises OSError for a link and for anything else, without waiting for it."""
     descriptor = os.open(path, _READ, dir_fd=folder)

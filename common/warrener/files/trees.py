@@ -12,7 +12,6 @@ import fnmatch
 import hashlib
 import os
 import stat
-import time
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping, Sequence
 from itertools import islice
@@ -20,7 +19,7 @@ from pathlib import Path, PurePosixPath
 from typing import BinaryIO
 
 from warrener.errors import Cause, TaskFailed
-from warrener.files.regular import entered, open_folder, open_regular
+from warrener.files.regular import disk_time_s, entered, open_folder, open_regular
 from warrener.target import JobFile
 
 MOST_FILES = 10_000
@@ -32,7 +31,7 @@ _MOST_STEPS = 1_000
 _PIECE_BYTES = 64 * 1024 * 1024
 _READ_BYTES = 1024 * 1024
 _SHOWN = 200
-_SETTLED_NS = 2 * 10**9
+_SETTLED_S = 2.0
 """A file that was changed within this time before it is read may change again without another time of its change."""
 _CANNOT_SHARE = frozenset({errno.EXDEV, errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP, errno.EPERM})
 _MOST_KNOWN = 100_000
@@ -100,8 +99,9 @@ def described(folder: Path, file: JobFile, known: MutableMapping[Stamp, str] | N
         stamp = (about.st_dev, about.st_ino, about.st_size, about.st_mtime_ns, about.st_ctime_ns)
         digest = None if known is None else known.get(stamp)
         if digest is None:
+            is_settled = known is not None and disk_time_s(folder) - about.st_ctime > _SETTLED_S
             digest = _digest(opened)
-            if known is not None and time.time_ns() - about.st_ctime_ns > _SETTLED_NS:
+            if known is not None and is_settled:
                 if len(known) > _MOST_KNOWN:
                     known.clear()
                 known[stamp] = digest

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import islice
 
 from warrener.environments.uses import UNMARKED, unused, uses_folder
-from warrener.files.regular import append_regular, entered
+from warrener.files.regular import append_regular, disk_time_s, entered
 from warrener.files.removal import Measured, Step, empty_aside, measure, set_aside
 from warrener.files.site import Site
 from warrener.housekeeping.leftovers import (
@@ -58,6 +57,8 @@ class Cleaning:
         self._used: dict[str, UsedEnvironment] = {}
         self._spent: list[Place] = []
         self._known: set[RunId] = set()
+        self._looked_s = 0.0
+        """When the last look began, by the clock of the disk."""
         self.is_doubtful = False
         """Whether the site has runs and the store knows none of them: perhaps it is that of another deployment, so all
         stays."""
@@ -72,7 +73,7 @@ class Cleaning:
 
         Those that must stay by this rule are measured only as far as their size counts.
         """
-        since_s = _youngest_s(keeping)
+        self._looked_s, since_s = disk_time_s(self._site.root), _youngest_s(keeping)
         left, environments = left_by_runs(self._site), environments_of(self._site)
         runs = {*left, *(run for one in environments for run in one.uses)} - {UNMARKED}
         ends = self._ends(runs)
@@ -122,7 +123,7 @@ class Cleaning:
             return None
         self._places[run] = places
         taken = self._measured(places)
-        unneeded_s = None if over_s is None else max(0.0, min(over_s, time.time() - taken.changed_s))
+        unneeded_s = None if over_s is None else max(0.0, min(over_s, self._looked_s - taken.changed_s))
         if end is None and unneeded_s is not None:
             unneeded_s = _undoubted(unneeded_s) if taken.files else None
         return FoundFolders("run", run, taken.size_bytes, unneeded_s, retriable=end is not None and end.retriable)
@@ -131,9 +132,8 @@ class Cleaning:
         self, used: UsedEnvironment, ends: Mapping[RunId, RunEnd], since_s: float | None
     ) -> FoundFolders | None:
         """Return an environment. It is unneeded since the end of its last run."""
-        now_s = time.time()
         since: dict[RunId, float | None] = {
-            run: ends[run].over_s if run in ends else _undoubted(now_s - at) for run, at in used.uses.items()
+            run: ends[run].over_s if run in ends else _undoubted(self._looked_s - at) for run, at in used.uses.items()
         }
         over = {run: over_s for run, over_s in since.items() if over_s is not None}
         last_s = min(over.values(), default=None)
@@ -153,7 +153,7 @@ class Cleaning:
         """Return a kept file. It is unneeded since its last use."""
         self._places[name] = [(self._site.inputs, name)]
         taken = self._measured(self._places[name])
-        return FoundFolders("input", name, taken.size_bytes, max(0.0, time.time() - taken.changed_s))
+        return FoundFolders("input", name, taken.size_bytes, max(0.0, self._looked_s - taken.changed_s))
 
     def _measured(self, places: Sequence[Place]) -> Measured:
         taken = Measured()
@@ -222,7 +222,7 @@ class Cleaning:
                 os.unlink(name, dir_fd=uses)
         with suppress(OSError), entered(self._site.removed) as removed, os.scandir(removed) as marks:
             for mark in marks:
-                if time.time() - mark.stat(follow_symlinks=False).st_mtime > _TOLD_FOR_S:
+                if self._looked_s - mark.stat(follow_symlinks=False).st_mtime > _TOLD_FOR_S:
                     os.unlink(mark.name, dir_fd=removed)
 
 

@@ -14,7 +14,6 @@ import re
 import secrets
 import shutil
 import signal
-import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -22,7 +21,7 @@ from typing import Any
 import structlog
 
 from warrener.errors import Fenced
-from warrener.files.regular import entered, open_regular, read_regular, replace_regular, sync_disk
+from warrener.files.regular import disk_time_s, entered, open_regular, read_regular, replace_regular, sync_disk
 from warrener.ids import AttemptRef, RunId
 from warrener.target import Ended, Job, Lost, PartEnd, Started, Used
 from warrener.targets.job_files import write_files
@@ -42,7 +41,7 @@ _LARGEST_CODE = 255
 _LONGEST_S = 1e9
 _MOST_BYTES = 2**62
 _SILENT_S = 900.0
-"""A runner of another host without a sign of life for this long is gone; clocks of hosts may differ by minutes."""
+"""A runner of another host without a sign of life for this long is gone."""
 _FEW = 10
 _UNFINISHED_S = 3600.0
 """A folder that has been in the making or removal for this long belongs to a worker that died over it."""
@@ -272,8 +271,8 @@ def is_at_work(folder: Path) -> bool:
 
 
 def _shows_life(folder: Path) -> bool:
-    with contextlib.suppress(OSError):
-        shown_s = time.time() - (folder / "runner").lstat().st_mtime
+    with contextlib.suppress(OSError), entered(folder.parent) as above:
+        shown_s = disk_time_s(above) - (folder / "runner").lstat().st_mtime
         return shown_s < _SILENT_S and read_end(folder) is None
     return False
 
@@ -423,8 +422,12 @@ def _remove_files(folder: Path) -> None:
 
 
 def _remove_unfinished(folder: Path) -> None:
-    with contextlib.suppress(FileNotFoundError, RecursionError):  # a job can nest folders as deep as it likes
-        if folder.name.startswith((".new-", ".old-")) and time.time() - folder.stat().st_mtime > _UNFINISHED_S:
+    if not folder.name.startswith((".new-", ".old-")):
+        return
+    with contextlib.suppress(OSError, RecursionError), entered(folder.parent) as above:  # a job can nest without end
+        if disk_time_s(above) - folder.stat().st_mtime > _UNFINISHED_S:
+            if folder.name.startswith(".new-"):  # its worker may only have slept, and must not publish half of it
+                folder = folder.rename(folder.with_name(folder.name.replace(".new-", ".old-", 1)))
             shutil.rmtree(folder, ignore_errors=True)
 
 

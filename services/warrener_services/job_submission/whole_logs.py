@@ -7,13 +7,12 @@ from __future__ import annotations
 
 import contextlib
 import os
-import time
 from collections.abc import Callable, Iterator
 from datetime import timedelta
 from pathlib import Path
 from typing import Final, Literal
 
-from warrener.files.regular import entered, open_regular, replacing_regular
+from warrener.files.regular import disk_time_s, entered, open_regular, replacing_regular
 from warrener.ids import AttemptRef
 from warrener.messages.logs import MAX_PIECE, WholeLog, WholePiece
 from warrener.target import Recorded
@@ -67,14 +66,14 @@ class WholeLogs:
 
     def _tidy(self) -> None:
         """Drop old logs, and the oldest ones beyond the bound."""
-        keep_s = self._keep().total_seconds()
         with contextlib.suppress(OSError), entered(self._folder) as folder:
+            oldest_s = disk_time_s(folder) - self._keep().total_seconds()
             names = os.listdir(folder)  # noqa: PTH208 - it is a descriptor
             found = [(os.stat(name, dir_fd=folder, follow_symlinks=False), name) for name in names]
             size = 0
             for seen, name in sorted(found, key=lambda one: one[0].st_mtime, reverse=True):
                 size += seen.st_size
-                if size > ALL_BYTES or time.time() - seen.st_mtime > keep_s:
+                if size > ALL_BYTES or seen.st_mtime < oldest_s:
                     with contextlib.suppress(OSError):  # a folder that a job made here
                         os.unlink(name, dir_fd=folder)
 

@@ -159,7 +159,7 @@ def test_a_file_is_taken_from_elsewhere_only_if_it_is_the_same(tmp_path: Path) -
 def test_a_file_is_read_again_only_after_a_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     read, digest, known = [], trees._digest, dict[trees.Stamp, str]()
     monkeypatch.setattr(trees, "_digest", lambda file: read.append(file) or digest(file))
-    monkeypatch.setattr(trees, "_SETTLED_NS", -(10**9))  # as if it had been written long ago
+    monkeypatch.setattr(trees, "_SETTLED_S", -1)  # as if it had been written long ago
     for text in ("one", "one", "two"):
         if not (tmp_path / "x").exists() or (tmp_path / "x").read_text() != text:
             (tmp_path / "x").write_text(text)
@@ -168,8 +168,21 @@ def test_a_file_is_read_again_only_after_a_change(tmp_path: Path, monkeypatch: p
     assert len(read) == 2
 
 
+@pytest.mark.usefixtures("wrong_clock")
 def test_the_digest_of_a_file_that_was_just_written_is_not_kept(tmp_path: Path) -> None:
     (tmp_path / "x").touch()
+    known: dict[trees.Stamp, str] = {}
+    trees.described(tmp_path, JobFile("x", "file"), known)
+    assert known == {}
+
+
+def test_a_file_does_not_settle_while_it_is_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def slowly(_: object) -> str:
+        monkeypatch.setattr(trees, "_SETTLED_S", -1)  # as if the reading took long
+        return "0" * 64
+
+    (tmp_path / "x").touch()
+    monkeypatch.setattr(trees, "_digest", slowly)
     known: dict[trees.Stamp, str] = {}
     trees.described(tmp_path, JobFile("x", "file"), known)
     assert known == {}

@@ -7,12 +7,14 @@ import subprocess
 import time
 from collections.abc import Collection, Mapping
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from warrener.environments.uses import mark_use
 from warrener.errors import Unavailable
 from warrener.files.site import Site
+from warrener.housekeeping import cleaning as module
 from warrener.housekeeping.cleaning import Cleaning
 from warrener.housekeeping.retention import FoundFolders, Retention, what_goes
 from warrener.ids import RunId
@@ -53,9 +55,9 @@ def site(tmp_path: Path) -> Site:
 
 
 def later(monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
-    """Let the time of day be later than files say."""
-    now = time.time
-    monkeypatch.setattr(time, "time", lambda: now() + seconds)
+    """Let time pass on the disk."""
+    now = module.disk_time_s
+    monkeypatch.setattr(module, "disk_time_s", lambda folder: now(folder) + seconds)
 
 
 def environment(site: Site, *users: RunId) -> Path:
@@ -152,11 +154,12 @@ def test_a_run_whose_job_goes_on_here_keeps_its_files(site: Site) -> None:
     assert names(site.runs) == {RUNNING, SUCCEEDED, UNKNOWN, "notes"}
 
 
+@pytest.mark.usefixtures("wrong_clock")
 def test_a_run_whose_job_goes_on_at_another_host_keeps_its_files(site: Site) -> None:
     goes_on, silent = (site.attempts / f"{run}-0-1" / "runner" for run in (SUCCEEDED, FAILED))
     for runner in (goes_on, silent):
         runner.write_text("1 1 another-boot\n")
-    os.utime(silent, (time.time() - DAY, time.time() - DAY))
+    os.utime(silent, (silent.stat().st_mtime - DAY,) * 2)
     cleaning = Cleaning(site, Store().ask)
     cleaning.remove(what_goes(cleaning.look(ALL), ALL, 0))
     assert names(site.runs) == {RUNNING, SUCCEEDED, UNKNOWN, "notes"}
@@ -242,3 +245,22 @@ def test_kept_inputs_go_by_their_last_use(site: Site, monkeypatch: pytest.Monkey
         cleaning.remove([one for one in what_goes(cleaning.look(keeping), keeping, 0) if one.found.what == "input"])
         assert len(list(site.inputs.iterdir())) == left
     assert (site.inputs / "notes").exists()
+
+
+@pytest.mark.usefixtures("wrong_clock")
+def test_the_clock_of_its_host_makes_no_folder_older(site: Site) -> None:
+    environment(site, UNKNOWN)
+    site.inputs.mkdir()
+    (site.inputs / ("b" * 64)).touch()
+    site.removed.mkdir()
+    (site.removed / FAILED).touch()
+    cleaning, week = Cleaning(site, Store().ask), Retention(older_than_s=7 * DAY)
+    assert cleaning.remove(what_goes(cleaning.look(week), week, 0)).gone == []
+    assert names(site.removed) == {FAILED}
+
+
+@pytest.mark.usefixtures("wrong_clock")
+def test_no_folder_seems_older_at_a_site_that_may_not_be_touched(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "utime", Mock(side_effect=PermissionError))  # root may touch everything
+    week = Retention(older_than_s=7 * DAY)
+    assert not what_goes(Cleaning(site, Store().ask).look(week), week, 0)

@@ -93,6 +93,7 @@ def test_a_folder_that_a_job_made_there_keeps_nothing_old(tmp_path):
     assert not old.exists()
 
 
+@pytest.mark.usefixtures("wrong_clock")
 def test_how_long_they_are_kept_can_change(tmp_path):
     kept = [2 * MINUTE]
     logs, later = WholeLogs(tmp_path / "printed", lambda: kept[0]), REF._replace(attempt=2)

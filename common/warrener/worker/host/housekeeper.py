@@ -10,7 +10,6 @@ import concurrent.futures
 import fcntl
 import os
 import threading
-import time
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import timedelta
@@ -23,6 +22,7 @@ import structlog
 from warrener.broker import Broker, Delivery
 from warrener.errors import Forged, InvalidMessage, Unavailable
 from warrener.files.descriptors import owned
+from warrener.files.regular import disk_time_s
 from warrener.files.site import Site
 from warrener.files.threads import in_thread
 from warrener.housekeeping.cleaning import Cleaning, Stopped
@@ -172,7 +172,7 @@ def _turn(root: Path, rest_s: float) -> Iterator[bool]:
             yield False
             return
         last = os.fstat(lock)
-        if last.st_size and time.time() - last.st_mtime < rest_s:
+        if last.st_size and disk_time_s(root) - last.st_mtime < rest_s:
             yield False
             return
         yield True

@@ -21,7 +21,7 @@ from pathlib import Path
 
 import structlog
 
-from warrener.files.regular import append_regular, entered, open_regular, read_regular
+from warrener.files.regular import append_regular, disk_time_s, entered, open_regular, read_regular
 from warrener.kinds import PROGRAMS
 from warrener.messages.heartbeats import Heartbeat
 from warrener.worker.host.drain_signal import SIGNAL as DRAIN
@@ -182,7 +182,7 @@ class ProcessDriver:
     def _told_s(self, number: int, mark: str) -> float:
         """Return how long ago a process got a signal, by its mark."""
         try:
-            return time.time() - self._path(number, mark).stat().st_mtime
+            return disk_time_s(self._folder) - self._path(number, mark).stat().st_mtime
         except FileNotFoundError:
             return float("-inf")
 
