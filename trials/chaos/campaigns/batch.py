@@ -227,9 +227,13 @@ class _Campaign(Trials):
                 await asyncio.to_thread(self.slurm.controller.kill)
                 await asyncio.sleep(self.rng.uniform(0, 3))
                 await asyncio.to_thread(self.slurm.start_controller)
-            # A controller that forgot jobs gives their numbers again, and takes a node that knows them out of service.
-            back = ("scontrol", "update", "NodeName=n1", "State=RESUME")
-            await Here(self.slurm.env).ask(Question(back, lambda answer: answer, within_s=5))
+            await _resume_node(self.slurm.env)
+
+
+async def _resume_node(env: Mapping[str, str]) -> None:
+    """Put the node back into service: a controller that forgot jobs gives their numbers again, and then drains it."""
+    back = ("scontrol", "update", "NodeName=n1", "State=RESUME")
+    await Here(env).ask(Question(back, lambda answer: answer, within_s=5))
 
 
 def _wrong(n: int, starts: int, ends: list[list[Any]], *, may_end: bool) -> str:
@@ -298,8 +302,13 @@ async def _next_job(site: _Site) -> None:
     """Let a new life of a worker do one more job: only with a job does it ask Slurm."""
     target, ref = site.target(), site.ref(len(site.lengths_s))
     job = Job(argv=("/bin/true",), folder=site.folder / "run", env={})
+
+    async def is_over(started: Started) -> bool:
+        await _resume_node(site.env)
+        return isinstance((await target.look([started], 5))[ref], Ended | Lost)
+
     if isinstance(started := await target.start(ref, job, note="note"), Started):
-        await until(lambda: target.look([started], 5), lambda seen: isinstance(seen[ref], Ended | Lost))
+        await until(lambda: is_over(started))
         await target.forget(started)
 
 
