@@ -422,13 +422,10 @@ def _remove_files(folder: Path) -> None:
 
 
 def _remove_unfinished(folder: Path) -> None:
-    if not folder.name.startswith((".new-", ".old-")):
-        return
+    """Remove an old unfinished folder, its name first: a worker that has only slept must not publish half of it."""
     with contextlib.suppress(OSError, RecursionError), entered(folder.parent) as above:  # a job can nest without end
-        if disk_time_s(above) - folder.stat().st_mtime > _UNFINISHED_S:
-            if folder.name.startswith(".new-"):  # its worker may only have slept, and must not publish half of it
-                folder = folder.rename(folder.with_name(folder.name.replace(".new-", ".old-", 1)))
-            shutil.rmtree(folder, ignore_errors=True)
+        if folder.name.startswith((".new-", ".old-")) and disk_time_s(above) - folder.stat().st_mtime > _UNFINISHED_S:
+            shutil.rmtree(folder.rename(folder.with_name(folder.name.replace(".new-", ".old-"))), ignore_errors=True)
 
 
 # ── files ────────────────────────────────────────────────────────────────────────────────────────────────────────
