@@ -10,10 +10,12 @@ from random import Random
 
 import pytest
 
+from tests.waiting import until
 from warrener.broker import Message
 from warrener.brokers.memory import MemoryBroker
 from warrener.clock import SystemClock
 from warrener.errors import Unavailable
+from warrener.files.regular import disk_time_s
 from warrener.files.site import Site
 from warrener.ids import RunId, WorkerName, new_run_id
 from warrener.messages.keys import HEADER, OrderSigner, make_keys, read_keys, read_verifier
@@ -28,6 +30,7 @@ from warrener_services.scheduler.loop.ends import tell_ends
 from warrener_services.scheduler.tick.terms import Terms
 
 NOW = SystemClock().now()
+KEEP = timedelta(milliseconds=1)
 
 
 async def store_with_runs(url: str, states: dict[str, timedelta | None]) -> tuple[Store, list[RunId]]:
@@ -52,8 +55,15 @@ def housekeeper(site: Site, broker: MemoryBroker, keys: Path, name: str = "w1") 
         broker=broker,
         verifier=read_verifier(keys),
         rng=Random(name),
-        keep=lambda: timedelta(milliseconds=1),
+        keep=lambda: KEEP,
     )
+
+
+async def make_old_folder(site: Site, run: RunId) -> None:
+    """Make the folder of a run, and wait until it is older than `KEEP`: the clock of a disk moves in steps."""
+    folder = site.run_folder(run)
+    folder.mkdir(parents=True)
+    await until(lambda: disk_time_s(site.root) - folder.stat().st_ctime > KEEP.total_seconds())
 
 
 @pytest.mark.usefixtures("wrong_clock")
@@ -63,7 +73,7 @@ async def test_folders_go_when_a_scheduler_says_that_their_runs_are_over(tmp_pat
     url = f"sqlite:///{tmp_path / 'store.db'}"
     store, (going_on, over) = await store_with_runs(url, {"running": None, "succeeded": timedelta(days=1)})
     for run in (going_on, over):
-        site.run_folder(run).mkdir(parents=True)
+        await make_old_folder(site, run)
     broker = MemoryBroker()
     terms = Terms(read_keys(keys), 4, timedelta(seconds=30), timedelta(seconds=60), Random(1))
     telling = asyncio.create_task(tell_ends(broker, control("s", "ends"), store, SystemClock(), terms))
@@ -72,7 +82,7 @@ async def test_folders_go_when_a_scheduler_says_that_their_runs_are_over(tmp_pat
         gone = await housekeeper(site, MemoryBroker(broker.node), keys).clean()
         assert [one.found.name for one in gone] == [over]
         assert [path.name for path in site.runs.iterdir()] == [going_on]
-        site.run_folder(over).mkdir()
+        await make_old_folder(site, over)
         assert await housekeeper(site, MemoryBroker(broker.node), keys, "w2").clean() == []  # one just did
         os.utime(site.root / "cleaning.lock", (0, 0))
         assert len(await housekeeper(site, MemoryBroker(broker.node), keys, "w2").clean()) == 1
