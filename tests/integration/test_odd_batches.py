@@ -377,6 +377,55 @@ async def test_one_whose_runner_stands_still_is_cancelled_there(again, job) -> N
     assert await end_of(target, started)
 
 
+# ── a controller that takes its words back ───────────────────────────────────────────────────────────────────────
+
+
+class Stale(Here):
+    """A controller that was killed before it had saved the ends of its jobs."""
+
+    async def ask(self, question: Question[Any]) -> Any:
+        rows = await super().ask(question)
+        if question.argv[0] != "squeue" or isinstance(rows, CannotTell):
+            return rows
+        return [row._replace(phase="running", word="RUNNING", reason="", ended_by="") for row in rows]
+
+
+async def test_one_that_was_cancelled_there_stays_so_in_the_next_life(slurm, again, job, tmp_path) -> None:
+    first = again()
+    started = await start(first, job(*shell(GOES)))
+    await until((tmp_path / "run" / "count").exists)
+    slurm.run("scancel", "--user=root")
+    told = await end_of(first, started)
+    assert "was cancelled there" in told.error
+    assert await end_of(again(reach=Stale(slurm.env)), started) == told
+
+
+async def test_one_that_was_refused_stays_so_in_the_next_life(slurm, again, job) -> None:
+    first = again(options=["--nodes=2"])
+    started = await start(first, job("true"))
+    told = await end_of(first, started)
+    assert told.stopped == "refused"
+    assert await end_of(again(reach=Stale(slurm.env)), started) == told
+
+
+@pytest.mark.parametrize("is_judged", [True, False], ids=["judged", "killed before its verdict"])
+async def test_one_that_was_ended_before_it_began_is_not_waited_for(slurm, again, job, is_judged) -> None:
+    first = again(options=["--hold"])
+    started = await start(first, job("true"))
+    await first.end(started, "cancelled")
+    if is_judged:
+        await end_of(first, started)
+    assert await end_of(again(reach=Stale(slurm.env)), started) == Lost("it was ended before it began")
+
+
+async def test_one_whose_end_nobody_explains_is_lost_and_says_so(slurm, again, job, tmp_path) -> None:
+    target = again(reach=Stale(slurm.env))
+    started = await start(target, job(*shell(GOES)))
+    await until((tmp_path / "run" / "count").exists)
+    slurm.run("scancel", "--user=root")
+    assert (await end_of(target, started)).why.endswith("the batch system does not say by whom (RUNNING)")
+
+
 # ── words and files of any kind ──────────────────────────────────────────────────────────────────────────────────
 
 

@@ -37,7 +37,7 @@ _NOTE_BYTES = 16 * 1024 * 1024
 _ROOM_BYTES = 64 * 1024
 """With less free space than this, a disk counts as full."""
 _LARGEST_PID = 2**22
-_LARGEST_CODE = 255
+LARGEST_CODE = 255
 _LONGEST_S = 1e9
 _MOST_BYTES = 2**62
 _SILENT_S = 900.0
@@ -293,7 +293,7 @@ def read_end(folder: Path) -> Ended | None:
     except (ValueError, KeyError, TypeError, RecursionError):
         return None
     told = all(text is None or isinstance(text, str) for text in (stopped, error))
-    possible = type(code) is int and abs(code) <= _LARGEST_CODE and type(seconds) in (int, float)
+    possible = type(code) is int and abs(code) <= LARGEST_CODE and type(seconds) in (int, float)
     if not told or not possible or not 0 <= seconds < _LONGEST_S:
         return None
     return Ended(
@@ -307,7 +307,7 @@ def _read_parts(parts: object) -> tuple[PartEnd, ...]:
     found = []
     for one in parts if isinstance(parts, list) else ():
         match one:
-            case ["before" | "main" | "after" as part, int(code), str() | None as why] if abs(code) <= _LARGEST_CODE:
+            case ["before" | "main" | "after" as part, int(code), str() | None as why] if abs(code) <= LARGEST_CODE:
                 found.append(PartEnd(part, code, why))
             case _:
                 return ()

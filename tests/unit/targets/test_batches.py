@@ -13,10 +13,12 @@ import pytest
 
 from owner import virtual
 from warrener.ids import RunId, TaskRef
+from warrener.target import Ended, Lost
 from warrener.targets.batch.bad_nodes import BadNodes
 from warrener.targets.batch.budget import HALVED_S, Sparing
 from warrener.targets.batch.folders import Attempt, BatchFolders, KeptBatch
 from warrener.targets.batch.queue import BatchQueue
+from warrener.targets.batch.signs import keep_verdict, read_signs
 from warrener.targets.batch.submitting import AS_USUAL, Present, Submitter
 from warrener.targets.batch.system import Answer, Batch, Question, Wait
 from warrener.targets.batch.systems.slurm import Slurm
@@ -210,6 +212,35 @@ def test_a_batch_goes_from_a_disk_that_has_no_room_for_another_name(tmp_path: Pa
     with patch("os.rename", side_effect=OSError(errno.ENOSPC, "full")):
         BatchFolders(tmp_path).remove("wr000000000001")
     assert not list(tmp_path.iterdir())
+
+
+# ── verdicts ─────────────────────────────────────────────────────────────────────────────────────────────────────
+
+VERDICTS = [
+    Lost("its node has failed", by_its_place=True), Ended(0, 0.0, "refused", "too long"),
+    Ended(-9, 0.0, "timeout"), Ended(-9, 0.0, out_of_memory=True), Ended(-15, 0.0, error="cancelled there"),
+]  # fmt: skip
+
+
+@pytest.mark.parametrize("first", VERDICTS)
+def test_the_first_verdict_holds(tmp_path: Path, first: Ended | Lost) -> None:
+    assert keep_verdict(tmp_path, first) == first
+    assert keep_verdict(tmp_path, Lost("later")) == first == read_signs(tmp_path).verdict
+    assert [path.name for path in tmp_path.iterdir()] == ["verdict"]
+
+
+@pytest.mark.parametrize(
+    "text", ["", "[" * 50_000, '["lost"]', '["ended", 0, null, null, false]', '["ended", -999, null, null, false]'],
+    ids=lambda text: text[:16],
+)  # fmt: skip
+def test_a_verdict_that_a_job_has_written_counts_for_nothing(tmp_path: Path, text: str) -> None:
+    (tmp_path / "verdict").write_text(text)
+    assert read_signs(tmp_path).verdict is None
+    assert keep_verdict(tmp_path, Lost("ours")) == Lost("ours")
+
+
+def test_a_verdict_is_told_though_it_cannot_be_kept(tmp_path: Path) -> None:
+    assert keep_verdict(tmp_path / "gone", Lost("ours")) == Lost("ours")
 
 
 # ── nodes ────────────────────────────────────────────────────────────────────────────────────────────────────────

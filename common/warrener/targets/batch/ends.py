@@ -33,7 +33,8 @@ def without_report(rows: Sequence[Row], *, has_begun: bool, said: str = "") -> E
     if row.ended_by == "a person":
         return Ended(-signal.SIGTERM, 0.0, error=f"job {row.id} was cancelled there {row.reason}".strip())
     if row.phase != "ended":
-        return Lost(f"job {row.id} was interrupted there, and put back into the queue ({row.reason or row.word})", True)
+        then = "the batch system does not say by whom" if row.phase == "running" else "put back into the queue"
+        return Lost(f"job {row.id} was interrupted there, and {then} ({row.reason or row.word})", True)
     how = "was ended by the site" if row.ended_by else "ended without a report"
     where = f" on node {row.node}" if row.node else ""
     return Lost(f"job {row.id} {how}{where} ({row.word}){_told(said)}", row.ended_by in ("the site", "its node"))

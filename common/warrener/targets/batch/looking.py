@@ -19,12 +19,13 @@ from warrener.targets.batch.ends import ended_by_others, lost_by, without_report
 from warrener.targets.batch.folders import BatchFolders
 from warrener.targets.batch.news import NodeNews
 from warrener.targets.batch.queue import BatchQueue, pending
-from warrener.targets.batch.signs import Signs, hand_over, read_signs, taken_by_nobody
+from warrener.targets.batch.signs import Signs, hand_over, keep_verdict, read_signs, taken_by_nobody
 from warrener.targets.batch.starting import BatchStarter
 from warrener.targets.batch.submitting import BatchPatience, Present
 from warrener.targets.batch.system import BatchMember, BatchSystem, Row
 
 _NOT_SUBMITTED: Final = Seen("waiting", "it is not submitted yet")
+_BEFORE_IT_BEGAN: Final = Lost("it was ended before it began")
 
 
 @dataclass(slots=True, eq=False)
@@ -178,9 +179,15 @@ class Looker:
     async def _judge(self, one: Known) -> State:
         signs = one.signs
         assert signs is not None
+        if signs.end is not None and signs.is_over:
+            return signs.end
+        if signs.verdict is not None and self._queue.answers:  # the answer says what is left to cancel or to avoid
+            return self._over(one, signs.verdict, self._rows_of(signs, self._starter.members_of(one.ref)))
         if signs.end is None:
-            return await self._without_end(one, signs)
-        return signs.end if signs.is_over else self._ended_by_others(one, signs, signs.end)
+            state = await self._without_end(one, signs)
+        else:
+            state = self._ended_by_others(one, signs, signs.end)
+        return await asyncio.to_thread(keep_verdict, one.folder, state) if isinstance(state, Ended | Lost) else state
 
     def _ended_by_others(self, one: Known, signs: Signs, end: Ended) -> State:
         """Let the batch system say who has ended an attempt, if it does so soon."""
@@ -203,6 +210,8 @@ class Looker:
         could_begin = [row for row in pending(rows) if not row.ended_by]
         if there := [row for row in rows if row.phase == "running"] or (could_begin if not signs.has_begun else []):
             one.gone_s = None
+            if signs.told and not signs.has_begun and not could_begin and not one.is_starting:
+                return await self._never_begins(one, _BEFORE_IT_BEGAN)  # a killed controller calls ended jobs running
             # Files are newer than the answers of the batch system.
             return Seen("running") if signs.has_begun else await self._waits(one, there[0])
         return await self._gone(one, signs, rows, members)
@@ -231,7 +240,7 @@ class Looker:
         if one.is_starting or looked_s == float("-inf"):
             return present
         if one.told_s is not None and not signs.has_begun and looked_s > one.told_s:
-            return await self._never_begins(one, Lost("it was ended before it began"))
+            return await self._never_begins(one, _BEFORE_IT_BEGAN)
         if one.shown != signs.shown:  # the batch system has forgotten it, and it runs on
             one.shown, one.gone_s = signs.shown, None
         one.gone_s = looked_s if one.gone_s is None else one.gone_s
@@ -239,7 +248,7 @@ class Looker:
             self._queue.ask_soon()
             return present
         if signs.told and not signs.has_begun:
-            return await self._never_begins(one, Lost("it was ended before it began"))
+            return await self._never_begins(one, _BEFORE_IT_BEGAN)
         names = sorted({member.batch for member in members})
         if not rows and names:
             rows = [row for row in await self._queue.past(names) if row.member in members]

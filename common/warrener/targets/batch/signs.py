@@ -3,20 +3,23 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import signal
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
-from warrener.files.regular import entered, read_regular
-from warrener.target import Ended
+from warrener.files.regular import entered, read_regular, replace_regular
+from warrener.target import Ended, Lost
 from warrener.targets import attempt_folder as disk
 from warrener.targets.batch.system import BatchMember
 from warrener.targets.runner import TOLD_BY_OTHERS
 
 _SIGNALLED = frozenset(code for number in (signal.SIGTERM, signal.SIGKILL) for code in (-number, 128 + number))
 """The exit codes of commands that a batch system has ended: its signal may reach them before their runner."""
+_VERDICT_BYTES = 64 * 1024
 
 
 class Owner(NamedTuple):
@@ -31,7 +34,7 @@ class Signs(NamedTuple):
     """An attempt, by its files. `asks`: its member waits for secrets; `told`: it was told to end.
 
     `owner` is None for an attempt that has begun, and whose job has damaged that file. `shown` changes as long as its
-    runner lives.
+    runner lives. `verdict`: the end that a worker has concluded from the words of the batch system.
     """
 
     end: Ended | None
@@ -40,6 +43,7 @@ class Signs(NamedTuple):
     asks: bool
     told: bool
     shown: int
+    verdict: Ended | Lost | None
 
     @property
     def is_over(self) -> bool:
@@ -51,11 +55,11 @@ class Signs(NamedTuple):
 
 def read_signs(folder: Path) -> Signs:
     """Read the files of the attempt with this folder."""
-    owner = _read_owner(folder)
+    owner, end = _read_owner(folder), disk.read_end(folder)
     return Signs(
-        disk.read_end(folder), bool(owner), _owner(owner),
+        end, bool(owner), _owner(owner),
         os.path.lexists(folder / "asks"), os.path.lexists(folder / "stop"),
-        disk.last_sign(folder),
+        disk.last_sign(folder), _read_verdict(folder, end),
     )  # fmt: skip
 
 
@@ -73,6 +77,44 @@ def taken_by_nobody(folder: Path) -> bool:
     with contextlib.suppress(FileExistsError, FileNotFoundError), entered(folder) as inside:
         os.close(os.open("owner", os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600, dir_fd=inside))
     return not _read_owner(folder)
+
+
+def keep_verdict(folder: Path, verdict: Ended | Lost) -> Ended | Lost:
+    """Write down how an attempt has ended, unless that was done before; return the verdict that holds.
+
+    A batch system may take its words back: a killed controller says of jobs that have ended that they run. Without room
+    on the disk, the next life of the worker judges anew.
+    """
+    if isinstance(verdict, Lost):
+        said: list[object] = ["lost", *verdict]
+    else:
+        said = ["ended", verdict.exit_code, verdict.stopped, verdict.error, verdict.out_of_memory]
+    mine = f"verdict.{os.urandom(8).hex()}"
+    with contextlib.suppress(OSError), entered(folder) as inside:
+        replace_regular(inside, mine, json.dumps(said).encode())
+        try:
+            os.link(mine, "verdict", src_dir_fd=inside, dst_dir_fd=inside)
+        finally:
+            os.unlink(mine, dir_fd=inside)
+    return _read_verdict(folder, disk.read_end(folder)) or verdict
+
+
+def _read_verdict(folder: Path, report: Ended | None) -> Ended | Lost | None:
+    """Return the verdict, with what the runner's `report` adds to it; None if it is missing or damaged."""
+    try:
+        with entered(folder) as inside:
+            said = json.loads(read_regular("verdict", _VERDICT_BYTES, folder=inside))
+    except (OSError, ValueError, RecursionError):
+        return None
+    match said:
+        case ["lost", str(why), bool(by_its_place)]:
+            return Lost(why, by_its_place)
+        case ["ended", int(code), "timeout" | "refused" | None as stopped, str() | None as error, bool(oom)] if (
+            report is not None or code < 0 or stopped == "refused"  # only a report can tell of a success
+        ) and abs(code) <= disk.LARGEST_CODE:
+            return replace(report or Ended(code, 0.0), stopped=stopped, error=error, out_of_memory=oom)
+        case _:
+            return None
 
 
 def _read_owner(folder: Path) -> str:

@@ -4,6 +4,7 @@ The worker is on the login node, and shares the folder of the attempts with the 
 has on a worker's own host, and `owner`: the member that has it. These decide its state:
 
     end.json                    it ended
+    verdict                     it ended, and only the batch system could say how
     owner                       it has begun; the batch system says if that job is gone
     no owner, in a batch        it waits there; the batch system says for what
     no owner, in no batch       intent only: submitting it is safe
