@@ -21,7 +21,7 @@ def url_with(password: str, user: str = "doe") -> str:
     return f"postgresql://{user}:{password}@db:5432/warrener"
 
 
-@pytest.mark.parametrize("password", [*ACCEPTED, "ses@ame"], ids=lambda password: password[:12])
+@pytest.mark.parametrize("password", [*ACCEPTED, "ses@ame", "80/a'me", "ses//ame"], ids=lambda password: password[:12])
 def test_a_log_and_an_alert_hide_it(password):
     text, shown = (f"cannot reach {url_with(one)} as me@here" for one in (password, "***"))
     assert hide_passwords(None, "info", text) == shown

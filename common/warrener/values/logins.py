@@ -9,11 +9,14 @@ import re
 from urllib.parse import urlsplit, urlunsplit
 
 IN_A_TEXT = r"""
-    (?P<url>://(?!\[)[^\s:/]*+) :
-    (?: [^\s/@]++ | (?!\d{1,5}[/?#]) [^\s/@"']*+ (?:/(?!/)[^\s/@"']*+)+ )
+    (?P<url>(?P<store>(?<=postgres)|(?<=postgresql))? ://(?!\[)[^\s:/]*+) :
+    (?: [^\s/@]++ | (?(store) (?:(?!://)[^\s@"])+ | (?!\d{1,5}[/?#]) [^\s/@"']*+ (?:/(?!/)[^\s/@"']*+)+ ))
     @ (?:[^\s/@"']*+@)*
 """
-"""The password of a URL in a text, as a verbose pattern. Digits and a `/` behind the colon are a port and a path."""
+"""The password of a URL in a text, as a verbose pattern.
+
+Digits and a `/` behind the colon are a port and a path, but not to the store's driver.
+"""
 
 _PASSWORD = re.compile(IN_A_TEXT, re.VERBOSE)
 _STORE_LOGIN = re.compile(
