@@ -17,12 +17,13 @@ import os
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 from io import FileIO
 from pathlib import Path
 from typing import Any
 
 from warrener.files.gzip_members import whole_members, whole_until
+from warrener.files.regular import disk_time_s
 from warrener.ids import RunId
 from warrener.store.past import PastRow
 
@@ -54,17 +55,15 @@ class Archive:
             self._folder.mkdir(parents=True, exist_ok=True)
             next(path for path in self._files(day) if self._added(path, member))
 
-    def forget(self, before: datetime) -> list[Path]:
-        """Remove this writer's files that are unchanged since a moment; return them.
-
-        Raises OSError.
+    def forget(self, now: datetime, kept: timedelta) -> list[Path]:
+        """Remove this writer's files that are unchanged for longer than `kept`; return them. Raises OSError.
 
         The day of a file is that of its runs' ends. A run may come into it long after that: the file stays with it.
         """
-        day = before.date().isoformat()
+        day = (now - kept).date().isoformat()
         old = [path for path in self._folder.glob(f"*.{self._writer}*{_SUFFIX}") if _place(path)[:2] < (day, "")]
         own = [path for path in sorted(old) if _place(path)[1] == self._writer]
-        gone = [path for path in own if path.stat().st_mtime < before.timestamp()]
+        gone = [path for path in own if disk_time_s(self._folder) - path.stat().st_mtime > kept.total_seconds()]
         for path in gone:
             path.unlink()
         return gone

@@ -111,16 +111,17 @@ def test_old_files_leave_by_their_day(tmp_path: Path) -> None:
         Archive(tmp_path, writer).append([row(n=day, at=NOON + timedelta(days=day)) for day in range(3)])
     for path in files(tmp_path):
         os.utime(tmp_path / path, (NOON.timestamp(), NOON.timestamp()))
-    gone = Archive(tmp_path, "one").forget(NOON + timedelta(days=1, hours=3))
+    gone = Archive(tmp_path, "one").forget(NOON + timedelta(days=2, hours=3), timedelta(days=1))
     assert [path.name for path in gone] == ["2026-03-01.one.jsonl.gz"]
     assert len(files(tmp_path)) == 5
 
 
-def test_a_file_that_a_run_has_just_come_into_stays(tmp_path: Path) -> None:
+@pytest.mark.parametrize("ahead", [timedelta(0), timedelta(days=30)], ids=["same clock", "the disk's is behind"])
+def test_a_file_that_a_run_has_just_come_into_stays(tmp_path: Path, ahead: timedelta) -> None:
     """However long ago the run ended: it may have been in the store until now, or brought back from the archive."""
     archive = Archive(tmp_path, "one")
     archive.append([row(at=NOON - timedelta(days=400))])
-    assert archive.forget(datetime.now(UTC) - timedelta(days=7)) == []
+    assert archive.forget(datetime.now(UTC) + ahead, timedelta(days=7)) == []
     assert len(files(tmp_path)) == 1
 
 

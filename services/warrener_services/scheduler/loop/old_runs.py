@@ -98,7 +98,7 @@ class OldRuns:
                         return gone
             gone += await self._drop_definitions(epochs, self._keeping.runs)
         if self._keeping.archive is not None and self._keeping.archived is not None:
-            old = await asyncio.to_thread(self._keeping.archive.forget, now - self._keeping.archived)
+            old = await asyncio.to_thread(self._keeping.archive.forget, now, self._keeping.archived)
             if old:
                 log.info("old files left the archive", files=[path.name for path in old])
         if gone:
