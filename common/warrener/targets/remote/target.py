@@ -126,8 +126,8 @@ class RemoteTarget:
         return RemoteReader(self._ask, job.ref, asyncio.get_running_loop())
 
     async def end(self, job: Started, reason: Literal["cancelled", "not yours"]) -> None:
+        self._to_end[job.ref] = reason  # first: it may be forgotten before the answer comes
         await self._ask("end", ref=job.ref, reason=reason)
-        self._to_end[job.ref] = reason
 
     async def found(self) -> Sequence[Started]:
         found: list[Started] = []
