@@ -41,12 +41,7 @@ def output_of(
     if isinstance(ended, Lost):
         ended = Ended(-signal.SIGKILL, 0.0, error=ended.why)
     if ended.stopped == "timeout":
-        _fail(
-            Cause.TIMEOUT,
-            f"it ran longer than its timeout of {timeout_s:g} s and was ended",
-            ended,
-            last_lines,
-        )
+        _fail(Cause.TIMEOUT, _how_time_ran_out(timeout_s), ended, last_lines)
     if ended.stopped in _LOST:
         _fail(Cause.LOST, _LOST[ended.stopped], ended, last_lines)
     if ended.stopped is not None:
@@ -71,6 +66,12 @@ def _check_its_place(ended: Ended | Lost, redaction: Redaction) -> None:
 def _fail(cause: Cause, what: str, ended: Ended, last_lines: str) -> NoReturn:
     message = f"{what}\n{last_lines}" if last_lines else what
     raise TaskFailed(cause, message, exit_code=ended.exit_code)
+
+
+def _how_time_ran_out(timeout_s: float | None) -> str:
+    if timeout_s is None:
+        return "it ran longer than its place allows a job that names no time; ask for more by `resources: {time: …}`"
+    return f"it ran longer than its timeout of {timeout_s:g} s and was ended"
 
 
 def _how_memory_ran_out(asked: Resources) -> str:

@@ -30,6 +30,12 @@ def test_without_an_output_it_is_the_exit_code(tmp_path):
     assert outcome(tmp_path) == {"exit_code": 0}
 
 
+def test_a_job_without_a_timeout_can_run_out_of_time_at_its_place(tmp_path):
+    with pytest.raises(TaskFailed, match="longer than its place allows") as failed:
+        output_of(Ended(-9, 0.0, "timeout"), RecordReader(tmp_path), "", NOTHING_SECRET, timeout_s=None)
+    assert failed.value.cause == Cause.TIMEOUT
+
+
 def test_the_output_is_what_the_command_wrote(tmp_path):
     (tmp_path / "output.json").write_text('{"rows": [1, 2.5, null, "ü", "\\u0000"]}')
     assert outcome(tmp_path) == {"rows": [1, 2.5, None, "ü", "\0"]}
