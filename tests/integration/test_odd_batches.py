@@ -27,6 +27,7 @@ from warrener.targets.batch.reach import Here
 from warrener.targets.batch.system import Answer, Batch, Question
 from warrener.targets.batch.systems.slurm import Slurm
 from warrener.targets.batch.target import BatchTarget
+from warrener.targets.keepers import KeeperFolder
 
 GOES = "echo ran >> count; while [ ! -e go ]; do sleep 0.1; done; wc -l < count"
 
@@ -408,14 +409,35 @@ async def test_one_that_was_refused_stays_so_in_the_next_life(slurm, again, job)
     assert await end_of(again(reach=Stale(slurm.env)), started) == told
 
 
-@pytest.mark.parametrize("is_judged", [True, False], ids=["judged", "killed before its verdict"])
-async def test_one_that_was_ended_before_it_began_is_not_waited_for(slurm, again, job, is_judged) -> None:
+async def test_one_that_was_ended_before_it_began_is_not_waited_for(slurm, again, job) -> None:
     first = again(options=["--hold"])
     started = await start(first, job("true"))
     await first.end(started, "cancelled")
-    if is_judged:
-        await end_of(first, started)
+    await end_of(first, started)
     assert await end_of(again(reach=Stale(slurm.env)), started) == Lost("it was ended before it began")
+
+
+async def test_the_next_life_cancels_one_that_was_to_end_and_only_seems_to_run(slurm, again, job, tmp_path) -> None:
+    hangs = f"""sed '2i sleep 300' | {shutil.which("sbatch")} "$@" """
+    first = again(reach=Here(wrapped(tmp_path / "bin", slurm.env, sbatch=hangs)))
+    started = await start(first, job("true"))
+    await until(lambda: slurm.run("squeue", "-h", "-t", "running"))
+    await first.end(started, "cancelled")
+    assert await end_of(again(patience=QUICK._replace(end=1.0)), started) == Lost("it was ended before it began")
+    assert not slurm.run("squeue", "-h", "-t", "running")
+
+
+async def test_a_keeper_that_was_replaced_leaves_no_verdict(slurm, again, job, tmp_path) -> None:
+    old, new = KeeperFolder(tmp_path / "keeper"), KeeperFolder(tmp_path / "keeper")
+    await old.take(1)
+    deaf = Meddled(slurm.env, lambda asked: Answer(1) if asked.argv[0] == "squeue" else None)
+    first = again(keeper=old, reach=deaf)
+    started = await start(first, job(*shell(GOES)))
+    await until((tmp_path / "run" / "count").exists)
+    await new.take(2)
+    slurm.run("scancel", "--user=root")
+    await end_of(first, started)
+    assert "was cancelled there" in (await end_of(again(keeper=new), started)).error
 
 
 async def test_one_whose_end_nobody_explains_is_lost_and_says_so(slurm, again, job, tmp_path) -> None:

@@ -25,7 +25,6 @@ from warrener.targets.batch.submitting import BatchPatience, Present
 from warrener.targets.batch.system import BatchMember, BatchSystem, Row
 
 _NOT_SUBMITTED: Final = Seen("waiting", "it is not submitted yet")
-_BEFORE_IT_BEGAN: Final = Lost("it was ended before it began")
 
 
 @dataclass(slots=True, eq=False)
@@ -159,6 +158,8 @@ class Looker:
         heard = [one.news for one in some]
         for one, news, signs in zip(some, heard, await asyncio.to_thread(_read_all, some), strict=True):
             one.signs, one.read = signs, news
+            if signs.told and one.told_s is None:  # by an earlier life
+                one.told_s = asyncio.get_running_loop().time()
             if one.news == news:
                 self._unread.discard(one)
             if signs.asks:
@@ -187,7 +188,9 @@ class Looker:
             state = await self._without_end(one, signs)
         else:
             state = self._ended_by_others(one, signs, signs.end)
-        return await asyncio.to_thread(keep_verdict, one.folder, state) if isinstance(state, Ended | Lost) else state
+        if isinstance(state, Ended | Lost) and not await self._starter.is_fenced():
+            return await asyncio.to_thread(keep_verdict, one.folder, state)
+        return state
 
     def _ended_by_others(self, one: Known, signs: Signs, end: Ended) -> State:
         """Let the batch system say who has ended an attempt, if it does so soon."""
@@ -203,15 +206,13 @@ class Looker:
 
     async def _without_end(self, one: Known, signs: Signs) -> State:
         members = self._starter.members_of(one.ref) if signs.owner is None else {signs.owner.member}
-        if not members and not signs.has_begun and not signs.told and one.told_s is None:
+        if not members and not signs.has_begun and one.told_s is None:
             return _NOT_SUBMITTED
         rows = self._rows_of(signs, members)
         # A job that has begun and waits was put back into the queue; nothing runs twice, so it is gone.
         could_begin = [row for row in pending(rows) if not row.ended_by]
         if there := [row for row in rows if row.phase == "running"] or (could_begin if not signs.has_begun else []):
             one.gone_s = None
-            if signs.told and not signs.has_begun and not could_begin and not one.is_starting:
-                return await self._never_begins(one, _BEFORE_IT_BEGAN)  # a killed controller calls ended jobs running
             # Files are newer than the answers of the batch system.
             return Seen("running") if signs.has_begun else await self._waits(one, there[0])
         return await self._gone(one, signs, rows, members)
@@ -240,15 +241,13 @@ class Looker:
         if one.is_starting or looked_s == float("-inf"):
             return present
         if one.told_s is not None and not signs.has_begun and looked_s > one.told_s:
-            return await self._never_begins(one, _BEFORE_IT_BEGAN)
+            return await self._never_begins(one, Lost("it was ended before it began"))
         if one.shown != signs.shown:  # the batch system has forgotten it, and it runs on
             one.shown, one.gone_s = signs.shown, None
         one.gone_s = looked_s if one.gone_s is None else one.gone_s
         if looked_s - one.gone_s < self._patience.settle:
             self._queue.ask_soon()
             return present
-        if signs.told and not signs.has_begun:
-            return await self._never_begins(one, _BEFORE_IT_BEGAN)
         names = sorted({member.batch for member in members})
         if not rows and names:
             rows = [row for row in await self._queue.past(names) if row.member in members]

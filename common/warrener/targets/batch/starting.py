@@ -77,6 +77,10 @@ class BatchStarter:
             answer = await self._submitter.submit(Attempt(folder, asks, bool(job.secrets)))
         return answer
 
+    async def is_fenced(self) -> bool:
+        """Tell whether another worker keeps the jobs by now; then this one may change nothing."""
+        return self._keeper is not None and await asyncio.to_thread(self._keeper.is_fenced)
+
     def avoid(self, node: str, task: TaskRef) -> None:
         """Keep the next attempts of a task off a node."""
         self._bad_nodes.add(task, node)

@@ -57,7 +57,6 @@ class BatchTarget:
         keeper: KeeperFolder | None = None,
     ) -> None:
         """`heeds_s`: how often a runner looks whether its job is to end; less costs the file server more."""
-        self._keeper = keeper
         self._attempts, self._patience = attempts.absolute(), patience
         self._folders = BatchFolders(self._attempts.with_name("batches"))
         reach = Sparing(
@@ -107,7 +106,7 @@ class BatchTarget:
         return RecordReader(self.folder_of(job.ref))
 
     async def end(self, job: Started, reason: Literal["cancelled", "not yours"]) -> None:
-        if await self._is_fenced():
+        if await self._starter.is_fenced():
             return
         await asyncio.to_thread(disk.note_stop, self.folder_of(job.ref), reason)
         known = self._looker.known(job.ref)
@@ -122,16 +121,13 @@ class BatchTarget:
         return [replace(job, lease_until_s=None) for job in found]
 
     async def forget(self, job: Started) -> None:
-        if await self._is_fenced():
+        if await self._starter.is_fenced():
             return
         await asyncio.to_thread(disk.remove, self.folder_of(job.ref))
         await asyncio.to_thread(self._looker.forget, job.ref)
         for batch in await self._starter.forget(job.ref):
             await self._queue.cancel_batch(batch)
             await asyncio.to_thread(self._folders.remove, batch)
-
-    async def _is_fenced(self) -> bool:
-        return self._keeper is not None and await asyncio.to_thread(self._keeper.is_fenced)
 
     def folder_of(self, ref: AttemptRef) -> Path:
         """Return the folder with an attempt's files."""
@@ -148,7 +144,7 @@ class BatchTarget:
         """
         waiting = {batch: folder for batch, folder in self._queue.waiting().items() if not self._starter.is_open(batch)}
         removed = await asyncio.to_thread(self._folders.removed, waiting) if waiting else ()
-        if removed and not await self._is_fenced():
+        if removed and not await self._starter.is_fenced():
             await self._queue.cancel([row for batch in removed for row in pending(self._queue.rows_of_batch(batch))])
 
     async def _cancel_stopped(self, now_s: float) -> None:
