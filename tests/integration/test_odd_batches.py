@@ -402,9 +402,13 @@ async def test_one_that_was_cancelled_there_stays_so_in_the_next_life(slurm, aga
 
 
 async def test_one_that_was_refused_stays_so_in_the_next_life(slurm, again, job) -> None:
-    first = again(options=["--nodes=2"])
-    started = await start(first, job("true"))
-    told = await end_of(first, started)
+    slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=1")
+    try:
+        first = again()
+        started = await start(first, job("true", timeout_s=3600))
+        told = await end_of(first, started)
+    finally:
+        slurm.run("scontrol", "update", "PartitionName=main", "MaxTime=INFINITE")
     assert told.stopped == "refused"
     assert await end_of(again(reach=Stale(slurm.env)), started) == told
 
