@@ -211,9 +211,9 @@ class _Campaign(Trials):
         if left:
             self.wrong(f"{site.run}: left behind: {', '.join(left)}")
 
-    async def break_controller(self) -> None:
-        """Freeze the controller, or kill it and start it again, as long as the campaign lasts."""
-        while True:
+    async def break_controller(self, trials: asyncio.Future[Any]) -> None:
+        """Freeze the controller, or kill it and start it again, until the trials are over; it works in the end."""
+        while not trials.done():
             await asyncio.sleep(self.rng.uniform(1, 8))
             if self.rng.random() < 0.7:
                 number = self.begins("freeze", "slurmctld")
@@ -259,16 +259,13 @@ async def carry_out(folder: Path, options: Options) -> Verdict:
     with Hosts():
         async with aside(slurm):
             campaign = _Campaign(slurm=slurm, folder=folder, rng=rng, history=history)
-            nemesis = asyncio.create_task(campaign.break_controller())
 
             async def some() -> None:
                 for number in left:
                     await campaign.trial(f"{options.seed} {number}")
 
-            await asyncio.gather(*(some() for _ in range(_AT_ONCE)))
-            nemesis.cancel()
-            await asyncio.wait({nemesis})
-            slurm.controller.thaw()
+            trials = asyncio.gather(*(some() for _ in range(_AT_ONCE)))
+            await asyncio.gather(trials, campaign.break_controller(trials))
             await _look_for_the_rest(campaign)
         history.note("ended", faults=campaign.number, seconds=round(time.monotonic() - begun, 1))
     return check(history.path)
