@@ -24,7 +24,7 @@ SlurmctldHost={host}({address})
 SlurmctldPort={port}
 SlurmUser=root
 AuthType=auth/munge
-AuthInfo=socket={folder}/munge/socket
+AuthInfo=socket={folder}/munge/socket,cred_expire={requeue_s}
 CommunicationParameters=NoCtldInAddrAny,NoInAddrAny
 ProctrackType=proctrack/linuxproc
 TaskPlugin=task/none
@@ -49,15 +49,17 @@ class SlurmServer:
     """A Slurm whose controller can be frozen, killed and started again with the same state.
 
     `more`: further lines of slurm.conf. `accounts`: whether it keeps accounts of its jobs, for `sacct`.
+    `requeue_s`: how long a job waits that was put back into the queue, which is the life of its credential.
     """
 
     def __init__(
         self, folder: Path, *, nodes: int = 1, cpus: int = 8, more: Mapping[str, object] | None = None,
-        accounts: bool = False,
+        accounts: bool = False, requeue_s: int = 120,
     ) -> None:  # fmt: skip
         self.folder, self._nodes, self._cpus = folder, nodes, cpus
         self.accounting = Accounting(folder, _host()) if accounts else None
         settings = {**(more or {}), **(self.accounting.settings if self.accounting is not None else {})}
+        self._requeue_s = requeue_s
         self._more = "\n".join(f"{name}={value}" for name, value in settings.items())
         self._munged: Process | None = None
         self._controller: Process | None = None
@@ -113,6 +115,7 @@ class SlurmServer:
         text = _CONFIGURATION.format(
             host=_host(), address=HOST, port=free_port(), folder=self.folder,
             nodes=",".join(names), ports=",".join(map(str, ports)), cpus=self._cpus, more=self._more,
+            requeue_s=self._requeue_s,
         )  # fmt: skip
         (self.folder / "slurm.conf").write_text(text)
         version = output_of([str(_program("slurmctld")), "-V"], what="slurmctld -V").split()[-1]

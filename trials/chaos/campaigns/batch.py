@@ -42,6 +42,8 @@ WHAT = "jobs by Slurm: workers die, its controller freezes and dies, answers are
 MINUTES = 10.0
 _AT_ONCE = 4
 _END_WITHIN_S = 90.0
+_REQUEUE_S = 15
+"""A killed controller puts jobs back whose launch it has lost. Slurm's usual two minutes would outlast a trial."""
 _QUICK = BatchPatience(
     gather=0.1, look=0.2, ask=1.0, ask_soon=0.3, settle=5.0, doubt=0.7, again=0.5, looks_a_minute=1000,
     acts_a_second=50,
@@ -253,7 +255,7 @@ async def carry_out(folder: Path, options: Options) -> Verdict:
     history = History(folder / "history.jsonl")
     history.note("campaign", name="batch", seed=options.seed)
     _PROCESSES.set_forkserver_preload([__name__])
-    slurm = SlurmServer(folder / "slurm", cpus=64, more={"MessageTimeout": 2})
+    slurm = SlurmServer(folder / "slurm", cpus=64, more={"MessageTimeout": 2}, requeue_s=_REQUEUE_S)
     rng, left = Random(f"batch {options.seed}"), iter(range(options.trials or (8 if options.short else 200)))
     begun = time.monotonic()
     with Hosts():
