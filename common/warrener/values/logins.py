@@ -10,12 +10,14 @@ from urllib.parse import urlsplit, urlunsplit
 
 IN_A_TEXT = r"""
     (?P<url>(?P<store>(?<=postgres)|(?<=postgresql))? ://(?!\[)[^\s:/]*+) :
-    (?: [^\s/@]++ | (?(store) (?:(?!://)[^\s@"])+ | (?!\d{1,5}[/?#]) [^\s/@"']*+ (?:/(?!/)[^\s/@"']*+)+ ))
+    (?: [^\s/@]++
+      | (?!\d{1,5}[/?#]) [^\s/@"']*+ (?:/(?!/)[^\s/@"']*+)+
+      | (?(store) (?:(?!://|\?\w{1,40}=)[^\s@"])+ | (?!) ) )
     @ (?:[^\s/@"']*+@)*
 """
 """The password of a URL in a text, as a verbose pattern.
 
-Digits and a `/` behind the colon are a port and a path, but not to the store's driver.
+Digits and a `/` behind the colon are a port and a path, but not to the store's driver, unless parameters follow.
 """
 
 _PASSWORD = re.compile(IN_A_TEXT, re.VERBOSE)
