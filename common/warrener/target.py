@@ -196,7 +196,8 @@ class Piece(NamedTuple):
 class Recorded(Protocol):
     """The output of a job, on both streams in the order of reading, and its result.
 
-    Every method may wait for a disk or a network: call it in a thread.
+    Every method may wait for a disk or a network: call it in a thread. Each raises Unavailable while the place of the
+    job cannot be reached, and can be repeated then.
     """
 
     def read(self, most: int) -> Sequence[Piece]:

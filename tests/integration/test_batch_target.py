@@ -236,3 +236,16 @@ async def test_secrets_reach_a_job_that_begins_after_its_worker_was_cut_off(slur
     await end_of(target, started)
     assert (await printed(target, started))["stdout"] == "6\n"
     await close_hosts()
+
+
+async def test_the_time_of_a_job_counts_only_once_it_has_left_the_queue(slurm: SlurmServer, tmp_path: Path) -> None:
+    worker = Worker(tmp_path, target=batch_target(tmp_path / "site", slurm.env, options=["--hold"]))
+    job = worker.assignment("while [ ! -e go ]; do sleep 0.1; done", timeout_s=60)
+    performing = asyncio.create_task(worker.performer.perform(job))
+    held = await until(lambda: job.progress and re.search(r"job (\S+) is held", job.progress.words))
+    assert job.runs_since_s == float("inf")
+    released_s = asyncio.get_running_loop().time()
+    slurm.run("scontrol", "release", held[1])
+    await until(lambda: released_s <= job.runs_since_s < float("inf"))
+    (worker.run_folder / "go").touch()
+    await performing

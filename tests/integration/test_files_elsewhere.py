@@ -94,3 +94,27 @@ async def test_a_cut_connection_costs_a_file_nothing_but_time(worker: Worker, tr
     await performing
     assert (worker.run_folder / "twice").read_bytes() == data + data
     assert travelled["write"] < 25
+
+
+@pytest.mark.parametrize("question", ["read", "progress", "skip", "output"])
+async def test_a_job_outlasts_a_host_that_is_away_while_it_is_read(
+    worker: Worker, question: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server, ask = shared_sshd(), Channel.ask
+
+    async def dropping(channel: Channel, do: str, **said: Any) -> Any:
+        if do == question:
+            monkeypatch.setattr(Channel, "ask", ask)
+            server.drop()
+        return await ask(channel, do, **said)
+
+    monkeypatch.setattr(Channel, "ask", dropping)
+    job = worker.assignment('echo half > "$WARRENER_PROGRESS"; sleep 0.5; echo last; echo 7 > "$WARRENER_OUTPUT"')
+    performing = asyncio.create_task(worker.performer.perform(job))
+    try:
+        await until(lambda: performing.done() or (job.progress and "cannot be asked since" in job.progress.words))
+        counts_from_s = job.runs_since_s
+    finally:
+        server.start()
+    assert await performing == 7
+    assert (worker.said["stdout"], job.progress.words, counts_from_s) == ("last\n", "half", float("inf"))

@@ -8,12 +8,13 @@ import json
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any, Literal, TypeVar
 
 import structlog
 
-from warrener.errors import Cause, TaskFailed
+from warrener.errors import Cause, TaskFailed, Unavailable
 from warrener.files.site import Site
 from warrener.ids import AttemptRef, BootId, WorkerName
 from warrener.kinds import Kind
@@ -118,8 +119,8 @@ class JobPerformer:
         except Exception:
             await _uninterrupted(self._end(started, "not yours"))  # a job that is reported as failed must not run on
             raise
-        reading = _output(assignment, job, ended, recorded, printed.last_lines, redaction=redaction)
-        output = await _despite_stop(assignment, reading)
+        reading = partial(_output, assignment, job, ended, recorded, printed.last_lines, redaction=redaction)
+        output = await _despite_stop(assignment, progress.patiently(reading))
         assignment.runs_since_s = float("inf")
         if section.names_files:
             await self._carried.fetch(assignment.order, section.outputs)
@@ -246,7 +247,7 @@ class JobPerformer:
         recorded, redaction = self._target.recorded(started), self._redactions[started.ref]
         try:
             await asyncio.to_thread(self._whole_logs.keep, started.ref, recorded, redaction)
-        except OSError as error:
+        except (OSError, Unavailable) as error:
             log.warning("the whole log of a job cannot be kept", attempt=str(started.ref), error=str(error))
 
     async def _end(self, started: Started, reason: Literal["cancelled", "not yours"]) -> Ended | Lost:
@@ -276,7 +277,7 @@ class JobPerformer:
         )
 
 
-async def _output(
+def _output(
     assignment: Assignment, job: Job, ended: Ended | Lost, recorded: Recorded, last_lines: str, *, redaction: Redaction
 ) -> Json:
     """Return the output of a job that is over, and note its exits and its usage. Raises TaskFailed if it failed."""
@@ -290,8 +291,8 @@ async def _output(
         if ended.parts:
             ended, part, assignment.exits = decide(ended, section)
     assignment.used = _used(ended, job)
-    return await asyncio.to_thread(
-        output_of, ended, recorded, last_lines, redaction, timeout_s=job.timeout_s, part=part, resources=job.resources
+    return output_of(
+        ended, recorded, last_lines, redaction, timeout_s=job.timeout_s, part=part, resources=job.resources
     )
 
 
@@ -302,7 +303,7 @@ async def _read(printed: JobLog, progress: JobProgress, *, ended: bool = False) 
         printed.read(ended=ended)
         progress.read(ended=ended)
 
-    await asyncio.to_thread(read)
+    await progress.patiently(read)
     printed.hand_on()
     progress.hand_on()
 

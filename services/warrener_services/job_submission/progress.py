@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import Final
+from collections.abc import Callable
+from datetime import UTC, datetime
+from typing import Final, TypeVar
 
+from warrener.errors import Unavailable
 from warrener.performer import Assignment
 from warrener.rules.progress import Reached, plain, reach, read_line
 from warrener.target import Recorded
 
 from .redaction import Redaction
 
+T = TypeVar("T")
 _EVERY_S: Final = 2.0
 
 
@@ -33,13 +37,32 @@ class JobProgress:
         self._waits = assignment.progress is not None  # for a target that took no jobs
 
     def wait_for(self, reason: str | None) -> None:
-        """Note that the job still waits at its target, and for what; None: it does not."""
+        """Note that the job still waits at its target, and for what; None: it does not.
+
+        The worker counts none of this time towards the job's timeout: a cluster's queue may take days.
+        """
         if reason is not None:
-            self._assignment.runs_since_s = asyncio.get_running_loop().time()
-            self._assignment.progress = waiting_for(reason)
+            self._assignment.runs_since_s = float("inf")
+            self._assignment.progress, self._line = waiting_for(reason), ""
         elif self._waits:
+            self._assignment.runs_since_s = asyncio.get_running_loop().time()
             self._assignment.progress = waiting_for("")
+            self.hand_on()
         self._waits = reason is not None
+
+    async def patiently(self, read: Callable[[], T]) -> T:
+        """Read from the job's place in a thread. While the place is away, say so, and try again."""
+        since = None
+        while True:
+            try:
+                found = await asyncio.to_thread(read)
+            except Unavailable as error:
+                since = since or datetime.now(UTC)
+                self.wait_for(f"its host cannot be asked since {since:%H:%M} UTC, and the job goes on: {error}")
+                await asyncio.sleep(_EVERY_S)
+            else:
+                self.wait_for(None)
+                return found
 
     def read(self, *, ended: bool) -> None:
         """Read the file if it is time, or if the job has ended."""

@@ -49,7 +49,7 @@ _PIECES_AT_ONCE = 2
 """On a slow line, more of them would hold up all other questions, and their worker would seem to be silent."""
 _AGAIN_S = 30.0
 _READ_WITHIN_S = 60.0
-"""How long a reader waits for a channel that is cut; then it finds nothing new."""
+"""How long a reader waits for an answer: it holds a thread meanwhile."""
 _MOST_FOUND = 256 * 1024 * 1024
 """Characters of all notes, each with `_OF_A_JOB` more."""
 _OF_A_JOB = 500
@@ -123,7 +123,7 @@ class RemoteTarget:
             return {job.ref: CannotTell(why) for job in jobs}
 
     def recorded(self, job: Started) -> Recorded:
-        return RemoteReader(self._ask, job.ref, asyncio.get_running_loop())
+        return RemoteReader(self._ask_once, job.ref, asyncio.get_running_loop())
 
     async def end(self, job: Started, reason: Literal["cancelled", "not yours"]) -> None:
         self._to_end[job.ref] = reason  # first: it may be forgotten before the answer comes
@@ -190,12 +190,15 @@ class RemoteTarget:
         pauses, told = Pauses(self._rng), set[str]()
         while True:
             try:
-                return await (await self._connected()).ask(do, **said)
+                return await self._ask_once(do, **said)
             except Unavailable as error:
                 if str(error) not in told:
                     log.warning("the host of the jobs cannot be asked; trying on", asked=do, reason=str(error))
                 told.add(str(error))
                 await pauses.rest()
+
+    async def _ask_once(self, do: str, **said: Any) -> Any:
+        return await (await self._connected()).ask(do, **said)
 
     async def _connected(self) -> Channel:
         async with self._turn:
@@ -220,11 +223,7 @@ class RemoteReader:
         self._place: list[Any] | None = None
 
     def read(self, most: int) -> Sequence[Piece]:
-        try:
-            pieces, place = self._asked("read", place=self._place, most=most)
-        except TimeoutError:
-            return []
-        self._place = place
+        pieces, self._place = self._asked("read", place=self._place, most=most)
         return [
             Piece("stderr" if stream == "stderr" else "stdout", b64decode(data)[:most], int(missing))
             for stream, data, missing in pieces
@@ -245,4 +244,7 @@ class RemoteReader:
             async with asyncio.timeout(_READ_WITHIN_S):
                 return await self._ask(do, ref=self._ref, **said)
 
-        return asyncio.run_coroutine_threadsafe(asking(), self._loop).result()
+        try:
+            return asyncio.run_coroutine_threadsafe(asking(), self._loop).result()
+        except TimeoutError:
+            raise Unavailable(f"it has not answered for {_READ_WITHIN_S:g} s") from None
