@@ -144,12 +144,12 @@ def _manners(settings: Settings, most_slots: int, *, is_elsewhere: bool = False)
         lease_s=settings.lease.total_seconds(),
         grace_s=max(0.0, settings.stop_timeout.total_seconds() - LAST_WORDS_S),
         most_slots=most_slots,
-        thresholds=(lambda: _thresholds(live(settings))) if settings.honour_load and not is_elsewhere else None,
+        thresholds=None if is_elsewhere else lambda: _thresholds(live(settings), most_slots),
     )
 
 
-def _thresholds(settings: WorkerSettings) -> LoadThresholds:
-    kept = 1 if is_alone(settings) else 0
+def _thresholds(settings: WorkerSettings, most_slots: int) -> LoadThresholds:
+    kept = int(is_alone(settings)) if settings.honour_load else most_slots
     return LoadThresholds(settings.load_from, settings.load_full, settings.memory_from, settings.memory_full, kept)
 
 

@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from warrener.settings import Settings
+from warrener.settings.live import configure
 from warrener.worker.host.load import LoadThresholds, Sample, Withholding, share_withheld
 from warrener.worker.program import _manners
 
@@ -98,3 +99,12 @@ def test_more_load_and_less_memory_never_withhold_less(low: float, high: float, 
 @pytest.mark.parametrize("free", [0.5, 0.09])
 def test_enough_memory_withholds_nothing(free: float) -> None:
     assert share_withheld(0, free, THRESHOLDS) == 0
+
+
+def test_a_running_worker_can_be_told_to_ignore_the_load_and_to_heed_it_again():
+    withholding = Withholding(_manners(Settings(broker="amqp://broker"), most_slots=8).thresholds)
+    withheld = []
+    for configured in ({}, {"honour_load": "false"}, {}):
+        configure(configured)
+        withheld.append(samples(withholding, load=50, seconds=30, free=0.01)[-1])
+    assert withheld == [8, 0, 8]
