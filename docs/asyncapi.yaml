@@ -1176,6 +1176,22 @@ components:
           - type: 'null'
           default: null
           title: Disk Bytes
+        nodes:
+          anyOf:
+          - maximum: 2147483647
+            minimum: 0
+            type: integer
+          - type: 'null'
+          default: null
+          title: Nodes
+        tasks:
+          anyOf:
+          - maximum: 2147483647
+            minimum: 0
+            type: integer
+          - type: 'null'
+          default: null
+          title: Tasks
       title: Asked
       type: object
     AttemptPart:
@@ -3134,6 +3150,8 @@ components:
             memory_bytes: null
             gpus: null
             disk_bytes: null
+            nodes: null
+            tasks: null
       title: Used
       type: object
     Wake:

@@ -68,6 +68,10 @@ class Resources(NamedTuple):
     memory_bytes: int | None = None
     gpus: int | None = None
     disk_bytes: int | None = None
+    nodes: int | None = None
+    """Memory, GPUs and disk are those of each node. A target without a batch system refuses more than one."""
+    tasks: int | None = None
+    """The processes of a parallel program, each with `cpus`. A target without a batch system refuses more than one."""
 
 
 AS_THEY_COME = Resources()

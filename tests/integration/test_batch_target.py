@@ -15,11 +15,12 @@ from batch_systems import QUICK, batch_target, shared_slurm
 from jobs import Worker
 from sampling import some
 from ssh_servers import close_hosts, remote_target, shared_sshd
+from trials.servers.process import aside
 from trials.servers.slurm import SlurmServer
 from waiting import until
 from warrener.errors import Cause, TaskFailed
 from warrener.ids import AttemptRef
-from warrener.target import CannotTell, Job, Lost, Postponed, Seen, Started, Target
+from warrener.target import CannotTell, Job, Lost, Postponed, Resources, Seen, Started, Target
 from warrener.targets.batch.reach import Here
 from warrener.targets.batch.system import Answer, Question
 from warrener.targets.batch.systems.slurm import Slurm
@@ -249,3 +250,25 @@ async def test_the_time_of_a_job_counts_only_once_it_has_left_the_queue(slurm: S
     await until(lambda: released_s <= job.runs_since_s < float("inf"))
     (worker.run_folder / "go").touch()
     await performing
+
+
+async def test_a_parallel_program_runs_on_all_nodes_of_its_job(slurm: SlurmServer, tmp_path: Path) -> None:
+    cluster = SlurmServer(slurm.folder / "two", nodes=2, cpus=2)
+    async with aside(cluster):
+        worker = Worker(tmp_path, target=batch_target(tmp_path / "site", cluster.env))
+        job = worker.assignment("srun printenv SLURMD_NODENAME", resources={"nodes": 2, "tasks": 4})
+        await worker.performer.perform(job)
+    assert sorted(worker.said["stdout"].split()) == ["n1", "n1", "n2", "n2"]
+
+
+@pytest.mark.parametrize("name", ["nodes", "tasks"])
+async def test_a_host_without_a_batch_system_refuses_a_parallel_program(name: str, tmp_path: Path) -> None:
+    worker = Worker(tmp_path)
+    refusal = await worker.failure(worker.assignment(resources={name: 2}))
+    assert refusal.cause == Cause.REFUSED
+    assert f"it asks for 2 {name}" in str(refusal)
+
+
+def test_the_kind_of_gpu_and_the_tasks_of_a_job_reach_slurm(job: Callable[..., Job]) -> None:
+    asks = Slurm().asks_for(job("true", resources=Resources(gpus=2, tasks=8), options={"gpu": "a100", "qos": "long"}))
+    assert asks == ["--qos=long", "--nodes=1", "--ntasks=8", "--gres=gpu:a100:2"]

@@ -21,6 +21,8 @@ class Asked(Part):
     memory_bytes: Serial | None = None
     gpus: Annotated[int, Field(ge=0, le=LARGEST)] | None = None
     disk_bytes: Serial | None = None
+    nodes: Annotated[int, Field(ge=0, le=LARGEST)] | None = None
+    tasks: Annotated[int, Field(ge=0, le=LARGEST)] | None = None
 
 
 class Used(Part):

@@ -70,9 +70,7 @@ class LocalTarget:
         self._writing = ThreadPoolExecutor(WRITING_AT_ONCE, "intents")
 
     async def start(self, ref: AttemptRef, job: Job, *, note: str) -> Started | Postponed:
-        if job.options:
-            says = f"it chooses a {min(job.options)}, and its worker has no batch system; remove `options`"
-            raise TaskFailed(Cause.REFUSED, says)
+        _refuse_what_needs_a_cluster(job)
         folder = self.folder_of(ref)
         try:
             loop = asyncio.get_running_loop()
@@ -221,6 +219,16 @@ class LocalTarget:
             return b""
         finally:
             os.close(told)
+
+
+def _refuse_what_needs_a_cluster(job: Job) -> None:
+    if job.options:
+        says = f"it chooses a {min(job.options)}, and its worker has no batch system; remove `options`"
+        raise TaskFailed(Cause.REFUSED, says)
+    for name, number in (("nodes", job.resources.nodes), ("tasks", job.resources.tasks)):
+        if (number or 1) > 1:
+            says = f"it asks for {number} {name}, and its worker has no batch system; name a `target` that has one"
+            raise TaskFailed(Cause.REFUSED, says)
 
 
 def _prepare(folder: Path, job: Job, note: str, groups: ControlGroups | None, keeper: KeeperFolder | None) -> bool:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import re
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, Self
 
-from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field
+from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, model_validator
 
 from warrener.rules.retries import PositiveDuration
 from warrener.target import Resources
@@ -20,6 +20,7 @@ OPTIONS: Final = {
     "partition": re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.+-]{0,63}"),
     "qos": re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.+-]{0,63}"),
     "account": re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,63}"),
+    "gpu": re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.+-]{0,63}"),
 }
 """The options of batch systems that jobs may choose, with what their values look like. They become parts of a command,
 so none begins with `-`, or has a space or a comma."""
@@ -58,6 +59,12 @@ def _not_learnt(value: Any) -> Any:
     return value
 
 
+def _a_count(value: Any) -> Any:
+    if isinstance(value, dict):
+        raise ValueError("write their number here, and their kind among the options: {gpu: a100}")  # noqa: TRY004
+    return value
+
+
 def _possible(value: int) -> int:
     if value < LEAST_BYTES:
         raise ValueError(f"{value} bytes are too few; write the unit, as in 500MB or 4GiB")
@@ -85,12 +92,22 @@ class AskedResources(BaseModel):
     """Cores; 0.5 is half the time of one."""
     memory: Annotated[Size, BeforeValidator(_not_learnt)] | None = None
     """For all of its processes together."""
-    gpus: Annotated[int, Field(ge=0, le=1_000)] | None = None
+    gpus: Annotated[int, Field(ge=0, le=1_000), BeforeValidator(_a_count)] | None = None
     disk: Size | None = None
     """Room for the files that it writes."""
+    nodes: Annotated[int, Field(ge=1, le=100_000)] | None = None
+    """Hosts of a cluster; memory, GPUs and disk are those of each."""
+    tasks: Annotated[int, Field(ge=1, le=10_000_000)] | None = None
+    """The processes that `srun` or `mpirun` start in it, each with `cpus`; default one for each node."""
     time: Annotated[PositiveDuration, BeforeValidator(_written)] | None = None
     """The `timeout` of the task, in the words of clusters. It becomes a part of the task's policy."""
 
+    @model_validator(mode="after")
+    def _no_node_is_idle(self) -> Self:
+        if self.tasks is not None and self.tasks < (self.nodes or 1):
+            raise ValueError(f"{self.nodes} nodes need as many tasks at least, and there are {self.tasks}")
+        return self
+
     def resources(self) -> Resources:
         """Return them as a target takes them; the time goes its own way."""
-        return Resources(self.cpus, self.memory, self.gpus, self.disk)
+        return Resources(self.cpus, self.memory, self.gpus, self.disk, self.nodes, self.tasks)

@@ -447,6 +447,14 @@ _DEFS: Schema = {
                 "anyOf": [{"type": "integer", "minimum": 0, "maximum": 1_000}, _TEMPLATE], "description": "Whole GPUs.",
             },
             "disk": _size("Room for the files that it writes."),
+            "nodes": {
+                "anyOf": [{"type": "integer", "minimum": 1, "maximum": 100_000}, _TEMPLATE],
+                "description": "Hosts of a cluster; memory, GPUs and disk are those of each.",
+            },
+            "tasks": {
+                "anyOf": [{"type": "integer", "minimum": 1, "maximum": 10_000_000}, _TEMPLATE],
+                "description": "The processes of a parallel program, each with `cpus`; default one for each node.",
+            },
             "time": _duration("The same as the task's timeout: write one of the two."),
         },
         says="The resources that one attempt may use.",

@@ -47,6 +47,9 @@ def settled(body: Mapping[str, Json], terms: JobTerms, path: Path, problems: lis
     resources = {**terms.defaults, **body.get("resources", {})}
     problems.extend(too_much(resources, terms, path))
     problems.extend(_too_long(body, terms, path))
+    if "gpu" in body.get("options", ()) and not resources.get("gpus"):
+        says = "it chooses a kind of GPU, and asks for none; add `gpus` to its `resources`"
+        problems.append(Problem((*path, "options", "gpu"), says))
     if resources:
         settled["resources"] = resources
     setup = {name: list(lines) for name, lines in (("init", terms.init), ("modules", terms.modules)) if lines}

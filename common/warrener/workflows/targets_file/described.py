@@ -90,7 +90,7 @@ class TargetFields(Written):
             most, usual = getattr(self.largest, name), getattr(self.defaults, name)
             if most is not None and usual is None:
                 raise ValueError(f"largest.{name} needs a defaults.{name}: a job that says nothing would have no bound")
-        for name, most in self.largest:
+        for name, most in (dict(self.largest) | self.most).items():
             usual = getattr(self.defaults, name)
             if most is not None and usual is not None and usual > most:
                 raise ValueError(f"defaults.{name} is more than largest.{name}")
@@ -105,8 +105,8 @@ class TargetFields(Written):
 
     @cached_property
     def most(self) -> dict[str, float]:
-        """The most that a job may have, without its time."""
-        return amounts(self.largest)
+        """The most that a job may have, without its time: one node and one task on it, unless admins allow more."""
+        return {"nodes": 1, "tasks": self.largest.nodes or 1} | amounts(self.largest)
 
     @property
     def longest_s(self) -> float | None:

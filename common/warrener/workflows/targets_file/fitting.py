@@ -139,7 +139,7 @@ def _terms(task: TaskPlan, described: Described, problems: list[Problem]) -> Job
     there = places.get(name)
     terms = JobTerms(
         name, there.argv if there else (), target.init, there.modules if there else (),
-        target.usual, target.most, target.longest_s,
+        target.usual, target.most if described else {}, target.longest_s,
     )  # fmt: skip
     problems.extend(_wrong_options(written.get("options") or {}, name, target, path))
     problems.extend(too_much(_known(written.get("resources")), terms, path))

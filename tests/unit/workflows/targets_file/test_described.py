@@ -67,7 +67,7 @@ def test_no_value_of_an_option_is_more_than_a_name(option, value):
 
 def test_only_known_options_can_be_offered():
     (says,) = hpc(options={"uid": ["0"]})
-    assert says == "targets.hpc.options: there is no option 'uid'; there are partition, qos, account"
+    assert says == "targets.hpc.options: there is no option 'uid'; there are partition, qos, account, gpu"
     assert hpc(options={"partition": []})
 
 

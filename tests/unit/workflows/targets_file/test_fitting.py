@@ -215,3 +215,25 @@ def test_jobs_with_one_text_are_fitted_once():
     first, *others = fitted(plan, DESCRIBED).tasks
     assert [task.name for task in (first, *others)] == ["t0", "t1", "t2"]
     assert all(task.text is first.text for task in others)
+
+
+PARALLEL = read_described({"targets": {"hpc": {"largest": {"nodes": 4, "tasks": 64}, "options": {"gpu": ["a100"]}}}})
+
+
+@pytest.mark.parametrize(("job", "says"), [
+    ({"resources": {"nodes": 2}}, "resources.nodes: 2 is more than a job may have on here: 1"),
+    ({"resources": {"tasks": 2}}, "resources.tasks: 2 is more than a job may have on here: 1"),
+    ({"target": "hpc", "resources": {"nodes": 5}}, "5 is more than a job may have on hpc: 4"),
+    ({"target": "hpc", "resources": {"nodes": 3, "tasks": 2}}, "3 nodes need as many tasks at least"),
+    ({"target": "hpc", "options": {"gpu": "a100"}}, "it chooses a kind of GPU, and asks for none"),
+    ({"target": "hpc", "resources": {"gpus": {"count": 1, "kind": "a100"}}}, "their kind among the options"),
+])  # fmt: skip
+def test_a_parallel_job_that_its_target_cannot_honour_is_refused(job, says):
+    (problem,) = refusals({"argv": ["x"], **job}, PARALLEL)
+    assert says in problem
+
+
+@pytest.mark.parametrize("described", [PARALLEL, NOTHING])
+def test_a_parallel_job_passes_where_admins_allow_it_or_say_nothing(described):
+    job = {"argv": ["x"], "target": "hpc", "resources": {"nodes": 4, "tasks": "{{ params.n }}"}}
+    assert planned(job, described, given={"n": "64"}).section["resources"] == {"nodes": 4, "tasks": 64}

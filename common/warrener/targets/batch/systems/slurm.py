@@ -61,14 +61,17 @@ class Slurm:
         self._options = tuple(options)
 
     def asks_for(self, job: Job) -> Sequence[str]:
-        asked = job.resources
-        lines = [f"--{name}={value}" for name, value in sorted(job.options.items())]
+        asked, options = job.resources, dict(job.options)
+        gpu = f"gpu:{options.pop('gpu')}" if "gpu" in options else "gpu"
+        lines = [f"--{name}={value}" for name, value in sorted(options.items())]
+        if asked.nodes or asked.tasks:  # Slurm would spread tasks over any number of nodes, each with all the memory
+            lines += [f"--nodes={asked.nodes or 1}", f"--ntasks={asked.tasks or asked.nodes}"]
         if asked.cpus is not None:
             lines.append(f"--cpus-per-task={math.ceil(asked.cpus)}")
         if asked.memory_bytes is not None:
             lines.append(f"--mem={math.ceil(asked.memory_bytes / _MIB)}M")
         if asked.gpus:
-            lines.append(f"--gres=gpu:{asked.gpus}")
+            lines.append(f"--gres={gpu}:{asked.gpus}")
         if asked.disk_bytes is not None:
             lines.append(f"--tmp={math.ceil(asked.disk_bytes / _MIB)}M")
         if job.timeout_s is not None:

@@ -37,7 +37,7 @@ _NEVER_STARTS: Final = (
     ("partitiontimelimit maxwalldurationperjob",
      "it asks for more time than it may have there", "lower its `timeout`, or take another partition or QOS"),
     ("partitionnodelimit maxnode*perjob",
-     "it asks for more nodes than it may have there", "take another partition or QOS"),
+     "it asks for more nodes than it may have there", "lower `nodes` of its `resources`, or take another partition"),
     ("maxcpu*perjob", "it asks for more CPUs than it may have there", "lower `cpus` of its `resources`"),
     ("maxmem*perjob", "it asks for more memory than it may have there", "lower `memory` of its `resources`"),
     ("maxgres*perjob", "it asks for more GPUs than it may have there", "lower `gpus` of its `resources`"),
