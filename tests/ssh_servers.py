@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from trials.servers.sshd import SshServer
+from warrener.settings import Settings
 from warrener.ssh.hosts import SshHosts
 from warrener.targets.remote.by_ssh import by_ssh
 from warrener.targets.remote.target import RemoteTarget
@@ -40,6 +41,13 @@ def remote_target(client: Path, port: int, said: Mapping[str, Any]) -> RemoteTar
     _opened.append(hosts)
     told = {"worker": "hpc", "orphan_after_s": None, "patience": {}, **said}
     return RemoteTarget(by_ssh(hosts, ("127.0.0.1", port), sys.executable, told), Random())
+
+
+def behind_ssh(folder: Path, server: SshServer | None = None, **more: Any) -> Settings:
+    """Return the settings of a worker whose jobs run in `there` of a folder, behind SSH."""
+    server = server or shared_sshd()
+    way = {"ssh": server.client, "jobs_at": f"ssh://127.0.0.1:{server.port}{folder}/there"}
+    return Settings(**{"state": folder, "jobs_python": sys.executable, **way, **more})
 
 
 async def close_hosts() -> None:

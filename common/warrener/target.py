@@ -17,7 +17,7 @@ The place of a target's files is its own affair: `recorded` reads them.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import PurePath
 from typing import Literal, NamedTuple, Protocol, runtime_checkable
@@ -261,7 +261,7 @@ class Target(Protocol):
         ...
 
     async def forget(self, job: Started) -> None:
-        """Remove the files of an ended attempt."""
+        """Remove the files of an attempt that has ended, or was never started."""
         ...
 
 
@@ -286,23 +286,31 @@ class JobFile(NamedTuple):
     """Where a link leads."""
 
 
+class NoRoom(OSError):
+    """The disk of a target, or the quota of its account, has no room for the files of a job now."""
+
+
 @runtime_checkable
 class Elsewhere(Protocol):
     """A target whose jobs do not see the files of the worker's host.
 
-    It keeps the files of a run by their digests, as long as the run's folder is there. All methods may raise OSError.
+    It has a cache of files by their digests. Those of an attempt stay in it until the attempt is forgotten. `folder` is
+    the own folder of an attempt there. All methods may raise OSError; after NoRoom, that folder is gone.
     """
 
-    async def fill(self, run: PurePath, folder: PurePath, files: Sequence[JobFile]) -> Collection[str]:
-        """Put files of a run into a folder there, each checked; return the digests of those that it does not have."""
+    async def fill(self, folder: PurePath, files: Sequence[JobFile]) -> Collection[str]:
+        """Put files from the cache into a folder, each checked; return the digests of those that it does not have."""
         ...
 
-    async def put(self, run: PurePath, file: JobFile, source: int) -> None:
-        """Bring a file of a run there from a descriptor, whole and checked, or not at all."""
+    async def put(self, folder: PurePath, file: JobFile, source: int, sent: Callable[[int], None]) -> None:
+        """Bring a file from a descriptor into the cache, whole and checked; `sent` hears how many bytes are there.
+
+        A file travels once, however many ask for that at a time, and goes on where an earlier life has left it.
+        """
         ...
 
-    async def keep(self, run: PurePath, folder: PurePath, names: Sequence[str]) -> Sequence[JobFile]:
-        """Return what has these names in a folder there, and keep it for other jobs of the run.
+    async def keep(self, folder: PurePath, names: Sequence[str]) -> Sequence[JobFile]:
+        """Return what has these names in a folder, and keep it in the cache.
 
         Raises TaskFailed as `warrener.files.trees.found` does.
         """

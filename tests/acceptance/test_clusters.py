@@ -114,7 +114,9 @@ def test_a_workflow_runs_elsewhere_and_its_jobs_outlive_their_worker(terminal: T
     with terminal.beside_up():
         assert "succeeded" in terminal.gets("status", run, "--watch")
         assert "it is done" in terminal.gets("logs", run, "one")
-    assert count.read_text() == "ran\n"
+        assert count.read_text() == "ran\n"
+        assert f"run {run}" in terminal.gets("targets", "clean", "--older-than", "1ms", "--yes")
+    assert not count.exists()
 
 
 @pytest.mark.parametrize("terminal", PLACES, indirect=True)
@@ -170,3 +172,8 @@ def test_users_name_what_admins_have_described_of_a_cluster(tmp_path: Path) -> N
         assert "succeeded" in terminal.gets("status", run, "--watch")
         assert terminal.gets("logs", run, "sim").split() == ["loaded", "large", "50"]
         assert "the module sim/2 cannot be loaded on this host" in terminal.gets("status", f"{run}/broken")
+        checked = terminal.types("targets", "check", "hpc")
+        assert checked.returncode == 1
+        for says in ("it takes the partition large", "each line succeeds", "sim is there", "sim/2 cannot be loaded"):
+            assert says in checked.stdout
+        assert "these settings lead to the target hpc" in terminal.types("targets", "check", "other").stderr

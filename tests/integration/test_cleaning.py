@@ -10,6 +10,7 @@ from random import Random
 
 import pytest
 
+from ssh_servers import behind_ssh
 from tests.waiting import until
 from warrener.broker import Message
 from warrener.brokers.memory import MemoryBroker
@@ -17,6 +18,8 @@ from warrener.clock import SystemClock
 from warrener.errors import Unavailable
 from warrener.files.regular import disk_time_s
 from warrener.files.site import Site
+from warrener.housekeeping.far_cleaning import CLEANER, FarCleaning
+from warrener.housekeeping.retention import Retention, what_goes
 from warrener.ids import RunId, WorkerName, new_run_id
 from warrener.messages.keys import HEADER, OrderSigner, make_keys, read_keys, read_verifier
 from warrener.messages.run_ends import AskEnds, Ends, RunEnd
@@ -26,6 +29,7 @@ from warrener.store import Changes, Store
 from warrener.store.runs import DefinitionRow, RunRow
 from warrener.stores import open_store
 from warrener.worker.host.housekeeper import Housekeeper
+from warrener_services.job_submission.place import JobsPlace
 from warrener_services.scheduler.loop.ends import tell_ends
 from warrener_services.scheduler.tick.terms import Terms
 
@@ -119,3 +123,38 @@ async def test_nothing_goes_on_the_word_of_a_stranger(tmp_path: Path, monkeypatc
             await housekeeper(site, MemoryBroker(broker.node), keys).clean()
         await liar
     assert site.run_folder(run).exists()
+
+
+async def test_a_worker_cleans_the_host_of_its_jobs(tmp_path: Path) -> None:
+    there, keys = Site("there", tmp_path / "there"), tmp_path / "keys"
+    make_keys(keys)
+    ends = {"running": None, "succeeded": timedelta(days=1)}
+    store, (going_on, over) = await store_with_runs(f"sqlite:///{tmp_path / 'store.db'}", ends)
+    unknown = new_run_id(NOW, 1, Random(7))
+    for run in (going_on, over, unknown):
+        await make_old_folder(there, run)
+    broker = MemoryBroker()
+    terms = Terms(read_keys(keys), 4, timedelta(seconds=30), timedelta(seconds=60), Random(1))
+    telling = asyncio.create_task(tell_ends(broker, control("s", "ends"), store, SystemClock(), terms))
+    async with JobsPlace(behind_ssh(tmp_path)) as place:
+        worker = housekeeper(Site("s1", tmp_path / "site"), MemoryBroker(broker.node), keys)
+        gone = await worker.clean_elsewhere(place.way(program=CLEANER))
+    assert [one.found.name for one in gone] == [over]
+    assert {path.name for path in there.runs.iterdir()} == {going_on, unknown}
+    telling.cancel()
+    await asyncio.wait([telling])
+    await store.close()
+
+
+async def test_a_run_that_is_retried_after_the_look_keeps_its_folder_behind_ssh(tmp_path: Path) -> None:
+    there, run, loop = Site("there", tmp_path / "there"), new_run_id(NOW, 1, Random(7)), asyncio.get_running_loop()
+    await make_old_folder(there, run)
+    answers, keeping = iter([RunEnd(run=run, over_s=1000), RunEnd(run=run)]), Retention(older_than_s=0)
+    async with JobsPlace(behind_ssh(tmp_path)) as place:
+        cleaning = FarCleaning(
+            await place.way(program=CLEANER)(), lambda _: {run: next(answers)},
+            lambda question: asyncio.run_coroutine_threadsafe(question, loop).result(),
+        )  # fmt: skip
+        (going,) = what_goes(await asyncio.to_thread(cleaning.look, keeping), keeping, 0)
+        assert (await asyncio.to_thread(cleaning.remove, [going])).gone == []
+    assert there.run_folder(run).exists()

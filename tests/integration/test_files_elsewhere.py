@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import os
+import subprocess
 from collections import Counter
 from collections.abc import AsyncIterator
+from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
@@ -14,22 +16,29 @@ import pytest
 from jobs import Worker
 from ssh_servers import close_hosts, remote_target, shared_sshd
 from waiting import until
+from warrener.errors import TaskFailed
 from warrener.files.site import Site
 from warrener.ids import WorkerName
 from warrener.targets.remote.channel import Channel
+from warrener_services.job_submission.carried import Carried
 from warrener_services.job_submission.performer import JobPerformer
 
 MIB = 1024 * 1024
 
 
+def worker_at(folder: Path, root: Path, **said: Any) -> Worker:
+    """Return a life of a worker whose jobs have this root behind SSH."""
+    server, there = shared_sshd(), Site("there", root)
+    target = remote_target(server.client, server.port, {"root": str(root), "batch_system": "", **said})
+    worker = Worker(folder, target=target)
+    worker.run_folder.mkdir(parents=True, exist_ok=True)
+    worker.performer = JobPerformer(target, worker.secrets, site=worker.site, worker=WorkerName("job-here"), runs=there)
+    return worker
+
+
 @pytest.fixture
 async def worker(tmp_path: Path) -> AsyncIterator[Worker]:
-    server, there = shared_sshd(), Site("there", tmp_path / "there")
-    target = remote_target(server.client, server.port, {"root": str(there.root), "batch_system": ""})
-    worker = Worker(tmp_path, target=target)
-    worker.run_folder.mkdir(parents=True)
-    worker.performer = JobPerformer(target, worker.secrets, site=worker.site, worker=WorkerName("job-here"), runs=there)
-    yield worker
+    yield worker_at(tmp_path, tmp_path / "there")
     await close_hosts()
 
 
@@ -77,7 +86,7 @@ async def test_what_others_have_damaged_there_travels_again(worker: Worker, trav
     for attempt in (1, 2):
         job = worker.assignment("cat data", attempt=attempt, inputs=["data"])
         await worker.performer.perform(job)
-        for kept in (worker.folder / "there/runs").glob("*/.files/*"):
+        for kept in (worker.folder / "there/inputs").iterdir():
             kept.write_text("wrong")
     assert worker.said["stdout"] == "rightright"
     assert travelled == {"write": 2}
@@ -118,3 +127,65 @@ async def test_a_job_outlasts_a_host_that_is_away_while_it_is_read(
         server.start()
     assert await performing == 7
     assert (worker.said["stdout"], job.progress.words, counts_from_s) == ("last\n", "half", float("inf"))
+
+
+async def test_another_run_finds_its_file_in_the_cache(worker: Worker, travelled: Counter[str]) -> None:
+    for run in ("000000000000000a", "000000000000000b"):
+        job = worker.assignment(f"cat {run}", inputs=[run])
+        job.order = job.order.model_copy(update={"run": run})
+        worker.site.run_folder(run).mkdir()
+        (worker.site.run_folder(run) / run).write_text("same")
+        await worker.performer.perform(job)
+        await worker.performer.forget(job.ref)
+    assert (worker.said["stdout"], travelled) == ("samesame", {"write": 1})
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+async def test_the_next_life_goes_on_with_half_a_file(
+    worker: Worker, travelled: Counter[str], is_damaged: bool
+) -> None:
+    data, there = os.urandom(4 * MIB), worker.folder / "there"
+    (worker.run_folder / "data").write_bytes(data)
+
+    def die(sentence: str) -> None:
+        if sentence == "its inputs travel: 3 MiB of 4 MiB":
+            raise InterruptedError
+
+    first = worker.assignment(inputs=["data"])
+    with pytest.raises(TaskFailed):
+        await Carried(worker.target, worker.site, Site("there", there)).bring(first.order, ["data"], die)
+    if is_damaged:
+        next(there.glob("inputs/.*.part")).write_bytes(bytes(3 * MIB))
+    travelled.clear()
+    again = worker_at(worker.folder, there)
+    await again.performer.perform(again.assignment("sha256sum data", attempt=2, inputs=["data"]))
+    assert again.said["stdout"].startswith(sha256(data).hexdigest())
+    assert travelled == {"write": 5 if is_damaged else 1}
+
+
+async def test_a_job_waits_for_room_and_says_so(worker: Worker, small_disk: Path) -> None:
+    subprocess.run(["mount", "-o", "remount,size=8m", small_disk], check=True)
+    tight = worker_at(worker.folder, small_disk)
+    (small_disk / "of others").write_bytes(bytes(4 * MIB))
+    (tight.run_folder / "data").write_bytes(os.urandom(2 * MIB))
+    (tight.run_folder / "huge").write_bytes(bytes(5 * MIB))
+    job = tight.assignment("wc -c < data", inputs=["data"])
+    performing = asyncio.create_task(tight.performer.perform(job))
+    await until(lambda: job.progress and "are free there, 4 MiB are to come" in job.progress.words)
+    (small_disk / "of others").unlink()
+    await performing
+    assert (tight.said["stdout"], job.progress.words) == (f"{2 * MIB}\n", "")
+    never = tight.assignment(attempt=2, inputs=["huge"])
+    assert "they need 10 MiB with their copies, and the disk has 8 MiB" in str(await tight.failure(never))
+    for one in (job, never):
+        await tight.performer.forget(one.ref)
+    assert not list(small_disk.glob("work/*"))
+
+
+async def test_modules_that_were_purged_or_changed_there_come_again(worker: Worker) -> None:
+    await worker.target.found()
+    (program,) = (worker.folder / "there/bin").iterdir()
+    (program / "warrener/ids.py").unlink()
+    (program / "warrener/targets/runner.py").write_text("raise SystemExit(3)")
+    worker.target.close()
+    assert await asyncio.wait_for(worker.performer.perform(worker.assignment()), 60) == {"exit_code": 0}

@@ -1,6 +1,7 @@
 """Files and folders that several programs share, and that jobs may change.
 
 site.py           the folders of a site
+cache.py          copies of files by their digests, between two water marks
 regular.py        opening a file whose name may lead to a FIFO, a link or a device
 folder.py         files that name one another, all below one folder
 descriptors.py    locks that no forked process keeps

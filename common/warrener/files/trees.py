@@ -123,8 +123,11 @@ def copied(source: Path, files: Iterable[JobFile], into: Path) -> Iterator[None]
 
 
 def brought(source: Path, name: str, folder: Path, file: JobFile) -> bool:
-    """Let a file be in a folder if another one, with this name in its source, is the same; return whether it is."""
-    with contextlib.suppress(OSError, TaskFailed):
+    """Let a file be in a folder if another one, with this name in its source, is the same; return whether it is.
+
+    Raises OSError only if the disk is full.
+    """
+    try:
         with parent(folder, file.name, create=True) as above, contextlib.suppress(FileNotFoundError):
             os.unlink(_last(file.name), dir_fd=above)
         with parent(source, name) as above, open_regular(_last(name), folder=above) as opened:
@@ -132,7 +135,15 @@ def brought(source: Path, name: str, folder: Path, file: JobFile) -> bool:
                 deque(_copied(opened.fileno(), folder, file.name), maxlen=0)
         set_mode(folder, file)
         return described(folder, file) == file
+    except (OSError, TaskFailed) as error:
+        if is_full(error):
+            raise
     return False
+
+
+def is_full(error: Exception) -> bool:
+    """Tell whether an error says that a disk, or a quota, has no more room."""
+    return isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT)
 
 
 def make(folder: Path, file: JobFile) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import islice
+from typing import Protocol
 
 from warrener.environments.uses import UNMARKED, unused, uses_folder
 from warrener.files.regular import append_regular, disk_time_s, entered
@@ -22,17 +23,26 @@ from warrener.housekeeping.leftovers import (
 )
 from warrener.housekeeping.retention import FoundFolders, Going, Retention
 from warrener.ids import RunId
-from warrener.messages.run_ends import RunEnd
 from warrener.targets.attempt_folder import is_at_work
 
 _ASKED_AT_ONCE = 500
-_REMOVED_AT_ONCE = 50
+REMOVED_AT_ONCE = 50
 _DOUBTED_S = 7 * 86_400.0
 """How long folders stay that may belong to an unknown run: of another store, or with an unmarked use."""
 _TOLD_FOR_S = 90 * 86_400.0
 """How long the site remembers that a run lost its folder."""
 
-AskEnds = Callable[[Collection[RunId]], Mapping[RunId, RunEnd]]
+
+class KnownEnd(Protocol):
+    """The end of a run, as `warrener.messages.run_ends.RunEnd` has it. Hosts behind SSH cannot load that module."""
+
+    @property
+    def over_s(self) -> float | None: ...
+    @property
+    def retriable(self) -> bool: ...
+
+
+AskEnds = Callable[[Collection[RunId]], Mapping[RunId, KnownEnd]]
 """Asks which of some runs are over; a run that is missing in the answer is unknown. Raises without an answer."""
 
 
@@ -68,6 +78,11 @@ class Cleaning:
         disk = os.statvfs(self._site.root)
         return disk.f_bavail * disk.f_frsize
 
+    def disk_bytes(self) -> int:
+        """Return the size of the site's disk; raises OSError without a site."""
+        disk = os.statvfs(self._site.root)
+        return disk.f_blocks * disk.f_frsize
+
     def look(self, keeping: Retention) -> Sequence[FoundFolders]:
         """Return the folders of the site.
 
@@ -76,7 +91,7 @@ class Cleaning:
         self._looked_s, since_s = disk_time_s(self._site.root), _youngest_s(keeping)
         left, environments = left_by_runs(self._site), environments_of(self._site)
         runs = {*left, *(run for one in environments for run in one.uses)} - {UNMARKED}
-        ends = self._ends(runs)
+        ends = ends_by(self._ask, runs)
         self._known = set(ends)
         self.is_doubtful = bool(runs) and not ends
         if self.is_doubtful:
@@ -90,10 +105,10 @@ class Cleaning:
         cleaned = Cleaned()
         self._empty(cleaned)
         rest = iter(going)
-        while some := list(islice(rest, _REMOVED_AT_ONCE)):
+        while some := list(islice(rest, REMOVED_AT_ONCE)):
             runs = {RunId(one.found.name) for one in some if one.found.what == "run"}
             uses = {run for one in some if one.found.what == "environment" for run in self._used[one.found.name].uses}
-            ends = self._ends(runs | uses)
+            ends = ends_by(self._ask, runs | uses)
             for one in some:
                 try:
                     if self._set_aside(one.found, ends):
@@ -106,15 +121,8 @@ class Cleaning:
 
     # ── looking ─────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _ends(self, runs: Collection[RunId]) -> dict[RunId, RunEnd]:
-        rest = iter(sorted(runs))
-        found: dict[RunId, RunEnd] = {}
-        while some := list(islice(rest, _ASKED_AT_ONCE)):
-            found.update(self._ask(some))
-        return found
-
     def _left(
-        self, run: RunId, places: list[Place], ends: Mapping[RunId, RunEnd], since_s: float | None
+        self, run: RunId, places: list[Place], ends: Mapping[RunId, KnownEnd], since_s: float | None
     ) -> FoundFolders | None:
         """Return the folders of a run. They are unneeded since the run's end, or since their last change."""
         end = ends.get(run)
@@ -129,7 +137,7 @@ class Cleaning:
         return FoundFolders("run", run, taken.size_bytes, unneeded_s, retriable=end is not None and end.retriable)
 
     def _environment(
-        self, used: UsedEnvironment, ends: Mapping[RunId, RunEnd], since_s: float | None
+        self, used: UsedEnvironment, ends: Mapping[RunId, KnownEnd], since_s: float | None
     ) -> FoundFolders | None:
         """Return an environment. It is unneeded since the end of its last run."""
         since: dict[RunId, float | None] = {
@@ -163,7 +171,7 @@ class Cleaning:
 
     # ── removing ────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _set_aside(self, found: FoundFolders, ends: Mapping[RunId, RunEnd]) -> bool:
+    def _set_aside(self, found: FoundFolders, ends: Mapping[RunId, KnownEnd]) -> bool:
         """Set a folder aside, unless it is needed again; raises OSError if it cannot go."""
         if found.what == "input":
             return self._vanish(found.name)
@@ -184,7 +192,7 @@ class Cleaning:
         """Tell whether a job of a run still works here: a job without a copy may outlive its run."""
         return any(is_at_work(folder / name) for folder, name in self._places[run] if folder == self._site.attempts)
 
-    def _lives(self, run: RunId, ends: Mapping[RunId, RunEnd], found: FoundFolders) -> bool:
+    def _lives(self, run: RunId, ends: Mapping[RunId, KnownEnd], found: FoundFolders) -> bool:
         """Tell whether a run goes on, ended only after the look, or is not known any more."""
         end = ends.get(run)
         if end is None:
@@ -224,6 +232,15 @@ class Cleaning:
             for mark in marks:
                 if self._looked_s - mark.stat(follow_symlinks=False).st_mtime > _TOLD_FOR_S:
                     os.unlink(mark.name, dir_fd=removed)
+
+
+def ends_by(ask: AskEnds, runs: Collection[RunId]) -> dict[RunId, KnownEnd]:
+    """Ask for the ends of any number of runs."""
+    rest = iter(sorted(runs))
+    found: dict[RunId, KnownEnd] = {}
+    while some := list(islice(rest, _ASKED_AT_ONCE)):
+        found.update(ask(some))
+    return found
 
 
 def _youngest_s(keeping: Retention) -> float | None:

@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Final
 
 from warrener.errors import Cause, TaskFailed
+from warrener.files.cache import LOW, make_room
 from warrener.files.descriptors import owned
 from warrener.files.regular import append_regular, entered
 from warrener.files.site import Site
@@ -35,8 +36,6 @@ from warrener.transfers.paths import Beneath
 
 _LOOK_S: Final = 0.5
 """How often a transfer looks whether another one has finished."""
-_LOW: Final = 0.8
-"""How full the kept files leave their room once some had to go."""
 
 
 class KeptInputs:
@@ -67,22 +66,9 @@ class KeptInputs:
 
     def _make_room(self, file: Source) -> bool:
         """Remove files until this one fits; return whether it may be kept at all."""
-        if file.size_bytes is None or file.size_bytes > self._most_bytes * _LOW:
+        if file.size_bytes is None or file.size_bytes > self._most_bytes * LOW:
             return False
-        with entered(self._folder) as folder:
-            there = []
-            for name in os.listdir(folder):  # noqa: PTH208 - a descriptor
-                with suppress(FileNotFoundError):  # another transfer has just finished
-                    there.append((os.stat(name, dir_fd=folder, follow_symlinks=False), name))
-            taken_bytes = sum(about.st_size for about, _ in there) + file.size_bytes
-            low_bytes = self._most_bytes * (_LOW if taken_bytes > self._most_bytes else 1)
-            for about, name in sorted(there, key=lambda one: one[0].st_mtime):
-                if taken_bytes <= low_bytes:
-                    break
-                with suppress(OSError):
-                    os.unlink(name, dir_fd=folder)
-                    taken_bytes -= about.st_size
-        return taken_bytes <= self._most_bytes
+        return make_room(self._folder, file.size_bytes, self._most_bytes) <= self._most_bytes
 
     @asynccontextmanager
     async def _turn(self, sha256: str) -> AsyncIterator[None]:

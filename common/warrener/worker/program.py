@@ -7,7 +7,7 @@ import os
 from collections.abc import Coroutine, Sequence
 from contextlib import nullcontext
 from random import SystemRandom
-from typing import Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import structlog
 
@@ -44,10 +44,23 @@ from warrener.worker.life import Manners, World
 from warrener.worker.service import WorkerService
 from warrener.worker.several import Several
 
+if TYPE_CHECKING:
+    from warrener.targets.remote.channel import Connect
+
 LAST_WORDS_S = 4.0
 """The part of the stop time-out that is left for reports, after the grace of the work."""
 
 log = structlog.get_logger("warrener.worker")
+
+
+class JobsAway(NamedTuple):
+    """The parts of a worker whose jobs run in a batch system or behind SSH. `cleaner` leads to a site of their own."""
+
+    keeper: Keeper | None = None
+    cleaner: Connect | None = None
+
+
+_NOT_AWAY = JobsAway()
 
 
 def worker_name(settings: WorkerSettings, kind: Kind, apps: Sequence[str] = ()) -> WorkerName:
@@ -68,18 +81,18 @@ async def run_worker(
     *,
     apps: Sequence[str] = (),
     several: Several | None = None,
-    keeper: Keeper | None = None,
+    away: JobsAway = _NOT_AWAY,
 ) -> None:
     """Run a worker until cancelled, on the broker given or on that of the settings.
 
-    A worker of `several` shares their budget instead of the settings' slots. One with a `keeper` stands by first while
+    A worker of `several` shares their budget instead of the settings' slots. One with a keeper stands by first while
     another one has its name, and raises Fenced when another one takes it.
     """
-    if keeper is None:
-        await _run_worker(settings, broker, performer, apps, several, None)
+    if away.keeper is None:
+        await _run_worker(settings, broker, performer, apps, several, away)
         return
-    async with keeper.held(lambda: end_after(settings.stop_timeout, str(performer.kind))):
-        await _run_worker(settings, broker, performer, apps, several, keeper)
+    async with away.keeper.held(lambda: end_after(settings.stop_timeout, str(performer.kind))):
+        await _run_worker(settings, broker, performer, apps, several, away)
 
 
 async def _run_worker(  # noqa: PLR0917 - as above
@@ -88,9 +101,9 @@ async def _run_worker(  # noqa: PLR0917 - as above
     performer: Performer,
     apps: Sequence[str],
     several: Several | None,
-    keeper: Keeper | None,
+    away: JobsAway,
 ) -> None:
-    name = worker_name(settings, performer.kind, apps)
+    name, keeper = worker_name(settings, performer.kind, apps), away.keeper
     verifier = read_verifier(settings.keys_folder)
     lane = lanes.of_kind(performer.kind, apps if performer.kind is Kind.CALL else ())[0]
     slots, most_slots = several.slots(lane) if several else (settings.slots, settings.slots)
@@ -106,7 +119,7 @@ async def _run_worker(  # noqa: PLR0917 - as above
             keeper=keeper,
         )  # fmt: skip
         service = WorkerService(performer, who, world, _manners(settings, most_slots, is_elsewhere=who.outlives))
-        beside_work = _begin_beside(settings, service, world, gossip)
+        beside_work = _begin_beside(settings, service, world, gossip, away)
         what = f"worker of {' '.join(apps) or performer.kind}"
         try:
             async with (
@@ -123,7 +136,9 @@ async def _run_worker(  # noqa: PLR0917 - as above
             await asyncio.wait(beside_work)
 
 
-def _begin_beside(settings: Settings, service: WorkerService, world: World, gossip: Gossip) -> list[asyncio.Task[None]]:
+def _begin_beside(
+    settings: Settings, service: WorkerService, world: World, gossip: Gossip, away: JobsAway
+) -> list[asyncio.Task[None]]:
     """Begin the tasks beside a worker: its tag in the gossip pool, and the cleaning of its site."""
     who = service.who
     works: list[Coroutine[Any, Any, None]] = [
@@ -135,6 +150,8 @@ def _begin_beside(settings: Settings, service: WorkerService, world: World, goss
             keep=lambda: live(settings).keep_folders,
         )  # fmt: skip
         works.append(housekeeper.run())
+        if away.cleaner is not None:
+            works.append(housekeeper.run(away.cleaner))
     return [asyncio.create_task(work) for work in works]
 
 

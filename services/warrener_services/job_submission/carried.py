@@ -9,12 +9,11 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Collection, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from weakref import WeakValueDictionary
 
 from warrener.errors import Cause, TaskFailed
 from warrener.files.site import Site
@@ -31,15 +30,22 @@ from warrener.files.trees import (
     matching,
     set_mode,
 )
-from warrener.ids import AttemptRef, RunId
+from warrener.ids import AttemptRef
 from warrener.messages.orders import Order
-from warrener.target import Elsewhere, JobFile, Target
+from warrener.patience import Pauses
+from warrener.target import Elsewhere, JobFile, NoRoom, Target
 from warrener.transfer import Source
 from warrener.transfers.arrival import receive
 from warrener.transfers.file import in_run
 from warrener.transfers.paths import open_source
+from warrener.values.sizes import binary_size_text
 
 from .own_folder import OwnFolder
+
+Tell = Callable[[str], None]
+"""Takes a sentence for people about the files that a job waits for."""
+_ROOM_S = 60.0
+"""The longest pause before a full disk is asked again."""
 
 
 class Carried:
@@ -51,22 +57,20 @@ class Carried:
         self._digests: dict[Stamp, str] = {}
         self._removing = ThreadPoolExecutor(1, "removing")
         """Its own thread: millions of files may go, and other jobs need the common ones."""
-        self._turns = WeakValueDictionary[RunId, asyncio.Lock]()
-        """One job at a time sends files of a run, so that none travels twice."""
 
     def folder_of(self, ref: AttemptRef) -> Path:
         """Return the folder where the job of an attempt works, if it names its files."""
         return OwnFolder(self._there.work, ref).files
 
-    async def bring(self, order: Order, names: Sequence[str]) -> None:
-        """Make that folder, with the inputs; raises TaskFailed if one is missing."""
+    async def bring(self, order: Order, names: Sequence[str], tell: Tell = lambda _: None) -> None:
+        """Make that folder, with the inputs; raises TaskFailed if one is missing. Elsewhere, it waits for room."""
         own, run = OwnFolder(self._site.work, order.ref), self._site.run_folder(order.run, order.project)
         with _told("its inputs cannot be brought"):
             await in_thread(own.begin, run)
             files = await in_thread(_inputs, run, names)
             if self._elsewhere is not None:
                 files = [await in_thread(described, run, file, self._digests) for file in files]
-                await self._send(self._elsewhere, order, files)
+                await self._send_when_they_fit(self._elsewhere, order, files, tell)
                 return
             pieces = copied(run, files, own.files)
             while not await in_thread(_is_over, pieces):
@@ -79,7 +83,7 @@ class Carried:
             return
         folder = self.folder_of(order.ref)
         with _told("its outputs cannot be fetched"):
-            files = await self._elsewhere.keep(self._there.run_folder(order.run, order.project), folder, names)
+            files = await self._elsewhere.keep(folder, names)
             for file in await in_thread(_asked_for, files, names):
                 if file.kind != "file":
                     await in_thread(make, own.files, file)
@@ -107,19 +111,32 @@ class Carried:
         with suppress(OSError):  # the site is cleaned now and then
             await asyncio.get_running_loop().run_in_executor(self._removing, OwnFolder(self._site.work, ref).remove)
 
-    async def _send(self, elsewhere: Elsewhere, order: Order, files: Sequence[JobFile]) -> None:
-        run, folder = self._there.run_folder(order.run, order.project), self.folder_of(order.ref)
-        missing = _with(await elsewhere.fill(run, folder, files), files)
-        if not missing:
-            return
-        async with self._turns.setdefault(order.run, asyncio.Lock()):
-            missing = _with(await elsewhere.fill(run, folder, missing), missing)
-            for file in {file.sha256: file for file in missing}.values():
-                source = in_run(self._site.runs, self._site.run_folder(order.run, order.project) / file.name)
-                async with held(partial(open_source, source), os.close) as opened:
-                    await elsewhere.put(run, file, opened)
-            if missing and await elsewhere.fill(run, folder, missing):
-                raise OSError("what has arrived there was changed at once")
+    async def _send_when_they_fit(
+        self, elsewhere: Elsewhere, order: Order, files: Sequence[JobFile], tell: Tell
+    ) -> None:
+        pauses = Pauses(first_s=1.0, longest_s=_ROOM_S)
+        while True:
+            try:
+                return await self._send(elsewhere, order, files, tell)
+            except NoRoom as error:
+                tell(f"waits for room: {error}; see `warrener targets clean`")
+                await pauses.rest()
+
+    async def _send(self, elsewhere: Elsewhere, order: Order, files: Sequence[JobFile], tell: Tell) -> None:
+        run, folder = self._site.run_folder(order.run, order.project), self.folder_of(order.ref)
+        missing = _with(await elsewhere.fill(folder, files), files)
+        distinct = {file.sha256: file for file in missing}.values()
+        before_bytes, whole = 0, binary_size_text(sum(file.size_bytes for file in distinct))
+
+        def sent(size_bytes: int) -> None:
+            tell(f"its inputs travel: {binary_size_text(before_bytes + size_bytes)} of {whole}")
+
+        for file in distinct:
+            async with held(partial(open_source, in_run(self._site.runs, run / file.name)), os.close) as opened:
+                await elsewhere.put(folder, file, opened, sent)
+            before_bytes += file.size_bytes
+        if missing and await elsewhere.fill(folder, missing):
+            raise OSError("what has arrived there was changed at once")
 
 
 def _read(elsewhere: Elsewhere, folder: Path, file: JobFile, _start: int) -> AsyncIterator[bytes]:

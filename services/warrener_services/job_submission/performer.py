@@ -33,7 +33,7 @@ from .job_log import JobLog
 from .launch import clean_surroundings, make_job
 from .outcome import output_of
 from .parts import decide
-from .progress import JobProgress, waiting_for
+from .progress import JobProgress, tell_wait
 from .redaction import Redaction
 from .setup import with_reason
 from .watch import Watch
@@ -94,7 +94,7 @@ class JobPerformer:
         job = await self._prepare(assignment)
         section = assignment.section(JobSection)
         if section.names_files and assignment.ref not in self._started:
-            await self._carried.bring(assignment.order, section.inputs)
+            await self._carried.bring(assignment.order, section.inputs, partial(tell_wait, assignment))
             crash_point("worker.filled")
         redaction = self._redactions[assignment.ref] = Redaction(job.secrets.values())
         started = await self._start(assignment, job)
@@ -164,11 +164,7 @@ class JobPerformer:
 
     async def forget(self, ref: AttemptRef) -> None:
         self._redactions.pop(ref, None)
-        known = self._started.pop(ref, None)
-        for started in [known] if known else await self._target.found():
-            if started.ref == ref:
-                await self._target.forget(started)
-        await self._carried.forget(ref)
+        await self._forget(self._started.pop(ref, Started(ref, "")))  # inputs may be there without a start
 
     async def _forget(self, started: Started) -> None:
         await self._target.forget(started)
@@ -198,7 +194,7 @@ class JobPerformer:
                 _heed_stop(assignment)
             while isinstance(begun := await self._begin(assignment, job), Postponed):
                 log.info("a job waits for its target", attempt=str(assignment.ref), reason=begun.why)
-                assignment.progress = waiting_for(begun.why)
+                tell_wait(assignment, begun.why)
                 await asyncio.sleep(begun.again_s)
         except asyncio.CancelledError:
             if assignment.stop is None or assignment.ref not in self._started:

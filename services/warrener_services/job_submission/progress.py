@@ -19,9 +19,9 @@ T = TypeVar("T")
 _EVERY_S: Final = 2.0
 
 
-def waiting_for(reason: str) -> Reached:
-    """Return the progress of a job that waits."""
-    return Reached(None, plain(reason), time.monotonic())
+def tell_wait(assignment: Assignment, reason: str) -> None:
+    """Show what a job waits for, in the place of its progress."""
+    assignment.progress = Reached(None, plain(reason), time.monotonic())
 
 
 class JobProgress:
@@ -34,7 +34,7 @@ class JobProgress:
         self._recorded, self._assignment, self._redaction = recorded, assignment, redaction
         self._next_s = 0.0
         self._line = self._read = ""
-        self._waits = assignment.progress is not None  # for a target that took no jobs
+        self._waits = assignment.progress is not None  # for its inputs, or for a target that took no jobs
 
     def wait_for(self, reason: str | None) -> None:
         """Note that the job still waits at its target, and for what; None: it does not.
@@ -43,10 +43,11 @@ class JobProgress:
         """
         if reason is not None:
             self._assignment.runs_since_s = float("inf")
-            self._assignment.progress, self._line = waiting_for(reason), ""
+            tell_wait(self._assignment, reason)
+            self._line = ""
         elif self._waits:
             self._assignment.runs_since_s = asyncio.get_running_loop().time()
-            self._assignment.progress = waiting_for("")
+            tell_wait(self._assignment, "")
             self.hand_on()
         self._waits = reason is not None
 

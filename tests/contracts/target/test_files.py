@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tempfile
 from hashlib import sha256
 from pathlib import Path
 
@@ -20,25 +21,24 @@ def elsewhere(target: Target) -> Elsewhere:
     return target
 
 
-async def put(elsewhere: Elsewhere, run: Path, data: bytes) -> None:
-    here = run.with_name("here")
-    here.write_bytes(data)
-    with here.open("rb") as file:
-        await elsewhere.put(run, FILE, file.fileno())
+async def put(elsewhere: Elsewhere, folder: Path, data: bytes) -> None:
+    with tempfile.TemporaryFile(buffering=0) as file:
+        file.write(data)
+        await elsewhere.put(folder, FILE, file.fileno(), lambda _: None)
 
 
 async def test_a_file_travels_there_once_and_comes_back_the_same(elsewhere: Elsewhere, tmp_path: Path) -> None:
-    run = tmp_path / "run"
-    assert set(await elsewhere.fill(run, tmp_path / "first", [FILE])) == {FILE.sha256}
-    await put(elsewhere, run, DATA)
-    for folder in (tmp_path / "first", tmp_path / "second"):
-        assert not await elsewhere.fill(run, folder, [FILE])
-        assert list(await elsewhere.keep(run, folder, [FILE.name])) == [FILE]
+    first, second = tmp_path / "first/files", tmp_path / "second/files"
+    assert set(await elsewhere.fill(first, [FILE])) == {FILE.sha256}
+    await put(elsewhere, first, DATA)
+    for folder in (first, second):
+        assert not await elsewhere.fill(folder, [FILE])
+        assert list(await elsewhere.keep(folder, [FILE.name])) == [FILE]
         assert b"".join([piece async for piece in elsewhere.get(folder, FILE)]) == DATA
 
 
 async def test_a_file_that_has_changed_meanwhile_does_not_arrive(elsewhere: Elsewhere, tmp_path: Path) -> None:
-    run = tmp_path / "run"
-    with pytest.raises(OSError):
-        await put(elsewhere, run, DATA.upper())
-    assert set(await elsewhere.fill(run, tmp_path / "first", [FILE])) == {FILE.sha256}
+    folder = tmp_path / "first/files"
+    with pytest.raises(OSError, match="has changed meanwhile"):
+        await put(elsewhere, folder, DATA.upper())
+    assert set(await elsewhere.fill(folder, [FILE])) == {FILE.sha256}

@@ -3,42 +3,31 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 from urllib.parse import urlsplit
 
 from warrener.errors import Unavailable, in_short, plain_words
 from warrener.ssh.hosts import Host, SshHosts
-from warrener.targets.batch.target import HEEDS_S
-from warrener.targets.remote.channel import Channel
+from warrener.targets.remote.channel import Channel, Connect
 from warrener.targets.remote.packing import START
 
 _COMMAND = '-I -u -c "import sys; exec(sys.stdin.buffer.read(int(sys.stdin.buffer.readline())))"'
 """Without any character that a login shell, whichever it is, takes for something else."""
 
 
-def at_url(
-    hosts: SshHosts,
-    url: str,
-    python: str,
-    *,
-    worker: str,
-    orphan_after_s: float | None = None,
-    batch_system: str = "",
-    options: Sequence[str] = (),
-) -> Callable[[], Awaitable[Channel]]:
-    """Return what makes a channel to the host and folder of a URL (`ssh://host/folder`), for a worker of this name."""
+def at_url(hosts: SshHosts, url: str, python: str, **said: Any) -> Connect:
+    """Return what makes a channel to the host and folder of a URL (`ssh://host/folder`)."""
     there = urlsplit(url)
-    said = {
-        "root": there.path, "batch_system": batch_system, "options": list(options), "env": {}, "patience": {},
-        "heeds_s": HEEDS_S, "worker": worker, "orphan_after_s": orphan_after_s,
-    }  # fmt: skip
-    return by_ssh(hosts, (there.hostname or "", there.port), python, said)
+    return by_ssh(hosts, (there.hostname or "", there.port), python, {"root": there.path, **said})
 
 
-def by_ssh(hosts: SshHosts, host: Host, python: str, said: Mapping[str, Any]) -> Callable[[], Awaitable[Channel]]:
-    """Return what makes a channel to a host. `said`: the target that its program has, as `serve.main` takes it."""
+def by_ssh(hosts: SshHosts, host: Host, python: str, said: Mapping[str, Any]) -> Connect:
+    """Return what makes a channel to a host.
+
+    `said` is for the `main` of the module that runs there: `serve`, unless `program` names another one.
+    """
 
     async def connect() -> Channel:
         import asyncssh

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any, Protocol
 
 import structlog
 
 from warrener.errors import Cause, Fenced, TaskFailed, Unavailable, in_short
+from warrener.target import NoRoom
 from warrener.targets.remote import wire
 from warrener.targets.remote.packing import packed
 
@@ -37,6 +39,23 @@ class Writing(Protocol):
     async def drain(self) -> None: ...
 
 
+Connect = Callable[[], Awaitable["Channel"]]
+"""Makes a channel that has begun, or raises Unavailable with the reason."""
+
+
+class Nonsense(OSError):
+    """The host has answered what nobody understands."""
+
+
+@contextmanager
+def understood() -> Iterator[None]:
+    """Read an answer; raises Nonsense if it is none."""
+    try:
+        yield
+    except (ValueError, TypeError, KeyError, OverflowError) as error:
+        raise Nonsense("the host of the jobs answers what nobody understands") from error
+
+
 class Channel:
     """A program that answers. `begin` makes it; `close` of the caller ends the streams."""
 
@@ -46,13 +65,15 @@ class Channel:
         self._asked: dict[int, asyncio.Future[Mapping[str, Any]]] = {}
         self._reading: asyncio.Task[None] | None = None
         self.is_cut = False
+        self.noise_bytes = 0
+        """How much the host has printed before its program began."""
 
     async def begin(self, said: Mapping[str, Any]) -> None:
         """Let the other side become the program; raises Unavailable with the reason if it cannot."""
-        digest, program = packed()
+        program, digest, modules = packed()
         try:
             async with asyncio.timeout(_BEGIN_S):
-                self._questions.write(json.dumps({**said, "digest": digest}).encode() + b"\n")
+                self._questions.write(json.dumps({**said, "digest": digest, "modules": modules}).encode() + b"\n")
                 word = await self._word()
                 if word == "send":
                     self._questions.write(b"%d\n" % len(program) + program)
@@ -85,6 +106,8 @@ class Channel:
             raise TaskFailed(Cause(cause), str(message), blames_host=bool(blames_host))
         if "fenced" in answer:
             raise Fenced(str(answer["fenced"])[:500])
+        if "no_room" in answer:
+            raise NoRoom(str(answer["no_room"])[:500])
         if "broke" in answer:
             raise (OSError if answer.get("os_error") else RuntimeError)(f"on the other host: {answer['broke']}")
         return answer["is"]
@@ -99,7 +122,7 @@ class Channel:
 
     async def _word(self) -> str:
         """Return the next word of the other side, behind whatever its host says to everybody."""
-        await self._answers.readuntil(wire.MARK)
+        self.noise_bytes += len(await self._answers.readuntil(wire.MARK)) - len(wire.MARK)
         return (await self._answers.readuntil(b"\n")).decode(errors="replace").strip()
 
     async def _read(self) -> None:

@@ -6,16 +6,13 @@ Its jobs go on then: runners and batch systems need neither this program nor the
 from __future__ import annotations
 
 import asyncio
-import json
 import os
-import sys
 from base64 import b64decode, b64encode
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from warrener.errors import Fenced, TaskFailed
 from warrener.target import JobFile, Postponed, Started
 from warrener.targets.batch.reach import Here
 from warrener.targets.batch.submitting import BatchPatience
@@ -24,16 +21,15 @@ from warrener.targets.batch.target import BatchTarget
 from warrener.targets.keepers import KeeperFolder
 from warrener.targets.local import LocalTarget
 from warrener.targets.record import RecordReader
-from warrener.targets.remote import run_files, wire
+from warrener.targets.remote import wire
+from warrener.targets.remote.answering import answer_by
+from warrener.targets.remote.cached_files import CACHE_BYTES, CachedFiles, fetch, remove
 
 _PAGE_CHARACTERS = 4 * 1024 * 1024
-_MOST_WAITING_BYTES = 1024 * 1024
 
 
 def main(said: dict[str, Any]) -> None:
     """Serve on the standard streams. `said` tells the folder, and the batch system if there is one."""
-    answers = os.dup(1)
-    os.dup2(2, 1)  # the log of this program is no answer
     root, patience = Path(said["root"]), BatchPatience(**said["patience"])
     keeper = KeeperFolder(root / "keepers" / said["worker"], said["orphan_after_s"])
     target: LocalTarget | BatchTarget
@@ -42,14 +38,15 @@ def main(said: dict[str, Any]) -> None:
         target = BatchTarget(root / "attempts", system, Here(said["env"]), patience, said["heeds_s"], keeper=keeper)
     else:
         target = LocalTarget(root / "attempts", keeper=keeper)
-    asyncio.run(_serve(_Served(target, keeper), answers))
+    files = CachedFiles(root / "inputs", said["worker"], said.get("cache_bytes", CACHE_BYTES))
+    answer_by(_Served(target, keeper, files))
 
 
 class _Served:
     """The questions that are answered, by their names."""
 
-    def __init__(self, target: LocalTarget | BatchTarget, keeper: KeeperFolder) -> None:
-        self._target, self._keeper = target, keeper
+    def __init__(self, target: LocalTarget | BatchTarget, keeper: KeeperFolder, files: CachedFiles) -> None:
+        self._target, self._keeper, self._files = target, keeper, files
 
     async def hear(self, host: str) -> Any:
         return await self._keeper.hear(host)
@@ -91,7 +88,8 @@ class _Served:
     async def forget(self, ref: list[Any]) -> None:
         await self._target.forget(Started(wire.read_ref(ref), ""))
         attempt = self._target.folder_of(wire.read_ref(ref))
-        await asyncio.to_thread(run_files.remove, attempt.parent.with_name("work") / attempt.name)
+        if not await asyncio.to_thread(self._keeper.is_fenced):
+            await asyncio.to_thread(remove, attempt.parent.with_name("work") / attempt.name)
 
     async def read(self, ref: list[Any], place: list[Any] | None, most: int) -> Any:
         reader = self._reader(ref, place)
@@ -110,27 +108,28 @@ class _Served:
     async def progress(self, ref: list[Any]) -> str:
         return await asyncio.to_thread(self._reader(ref, None).progress)
 
-    async def fill(self, run: str, folder: str, files: list[Any]) -> Any:
-        await asyncio.to_thread(self._keeper.check)
-        return await asyncio.to_thread(run_files.fill, Path(run), Path(folder), [JobFile(*file) for file in files])
+    async def fill(self, folder: str, files: list[Any]) -> Any:
+        return await self._change(self._files.fill, folder, [JobFile(*file) for file in files])
 
-    async def keep(self, run: str, folder: str, names: list[str]) -> Any:
-        await asyncio.to_thread(self._keeper.check)
-        return await asyncio.to_thread(run_files.keep, Path(run), Path(folder), names)
+    async def keep(self, folder: str, names: list[str]) -> Any:
+        return await self._change(self._files.keep, folder, names)
 
-    async def write(self, run: str, part: str, at: int, data: str) -> None:
-        await asyncio.to_thread(self._keeper.check)
-        await asyncio.to_thread(run_files.write, Path(run), part, at, b64decode(data))
+    async def arrived(self, folder: str, sha256: str) -> Any:
+        return await self._change(self._files.arrived, folder, sha256)
 
-    async def finish(self, run: str, part: str, sha256: str) -> None:
-        await asyncio.to_thread(self._keeper.check)
-        await asyncio.to_thread(run_files.finish, Path(run), part, sha256)
+    async def write(self, folder: str, sha256: str, at: int, data: str) -> None:
+        await self._change(self._files.write, folder, sha256, at, b64decode(data))
+
+    async def finish(self, folder: str, sha256: str) -> Any:
+        return await self._change(self._files.finish, folder, sha256)
 
     async def fetch(self, folder: str, name: str, at: int, most: int) -> str:
-        return b64encode(await asyncio.to_thread(run_files.fetch, Path(folder), name, at, most)).decode()
+        return b64encode(await asyncio.to_thread(fetch, Path(folder), name, at, most)).decode()
 
-    async def try_out(self, folder: str) -> None:
-        await asyncio.to_thread(run_files.try_out, Path(folder))
+    async def _change(self, change: Callable[..., Any], folder: str, *given: Any) -> Any:
+        """Change files, unless another worker keeps the jobs by now."""
+        await asyncio.to_thread(self._keeper.check)
+        return await asyncio.to_thread(change, Path(folder), *given)
 
     def _reader(self, ref: list[Any], place: list[Any] | None) -> RecordReader:
         reader = RecordReader(self._target.folder_of(wire.read_ref(ref)))
@@ -143,37 +142,3 @@ def _surroundings() -> dict[str, str]:
     """Return the variables of this host that a job sees."""
     found = {name: os.environ[name] for name in ("PATH", "HOME", "LANG", "TMPDIR") if name in os.environ}
     return {"PATH": os.defpath, "LANG": "C.UTF-8"} | found
-
-
-async def _serve(served: _Served, answers: int) -> None:
-    """Answer all questions at a time."""
-    loop = asyncio.get_running_loop()
-    asked = asyncio.StreamReader(limit=_MOST_WAITING_BYTES)
-    await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(asked), sys.stdin)
-    transport, protocol = await loop.connect_write_pipe(asyncio.streams.FlowControlMixin, os.fdopen(answers, "wb"))
-    writer = asyncio.StreamWriter(transport, protocol, None, loop)
-    working: set[asyncio.Task[None]] = set()
-    while True:
-        try:
-            (length,) = wire.LENGTH.unpack(await asked.readexactly(wire.LENGTH.size))
-            question = json.loads(await asked.readexactly(length))
-        except asyncio.IncompleteReadError:
-            break
-        answering = asyncio.create_task(_answer(getattr(served, question["do"]), question, writer))
-        working.add(answering)
-        answering.add_done_callback(working.discard)
-    for task in working:
-        task.cancel()
-
-
-async def _answer(act: Callable[..., Awaitable[Any]], question: dict[str, Any], writer: asyncio.StreamWriter) -> None:
-    try:
-        answer = {"is": await act(**question["with"])}
-    except TaskFailed as error:
-        answer = {"failed": [error.cause, str(error), error.blames_host]}
-    except Fenced as error:
-        answer = {"fenced": str(error)}
-    except Exception as error:  # noqa: BLE001 - told over there
-        answer = {"broke": f"{type(error).__name__}: {error}", "os_error": isinstance(error, OSError)}
-    writer.write(wire.frame({"id": question["id"], **answer}))
-    await writer.drain()

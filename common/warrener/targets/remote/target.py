@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import os
-import secrets
 from base64 import b64decode, b64encode
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 from pathlib import PurePath
 from random import Random
 from typing import Any, Literal, TypeVar
+from weakref import WeakValueDictionary
 
 import structlog
 from pydantic import TypeAdapter
@@ -37,7 +38,7 @@ from warrener.target import (
     Words,
 )
 from warrener.targets.remote import wire
-from warrener.targets.remote.channel import Channel
+from warrener.targets.remote.channel import Channel, Connect, Nonsense, understood
 
 log = structlog.get_logger(__name__)
 
@@ -56,23 +57,10 @@ _OF_A_JOB = 500
 _LONGEST_LINE = 4_000
 
 
-class _Nonsense(OSError):
-    """The host has answered what nobody understands."""
-
-
-@contextmanager
-def _understood() -> Iterator[None]:
-    """Read an answer; raises an OSError if it is none."""
-    try:
-        yield
-    except (ValueError, TypeError, KeyError, OverflowError) as error:
-        raise _Nonsense("the host of the jobs answers what nobody understands") from error
-
-
 class RemoteTarget:
-    """`connect` makes a channel that has begun, or raises Unavailable with the reason."""
+    """Passes each question on to the target there."""
 
-    def __init__(self, connect: Callable[[], Awaitable[Channel]], rng: Random) -> None:
+    def __init__(self, connect: Connect, rng: Random) -> None:
         self._connect, self._rng = connect, rng
         self._channel: Channel | None = None
         self._turn = asyncio.Lock()
@@ -82,10 +70,11 @@ class RemoteTarget:
         """The jobs that were told to end, with the reason, until they are forgotten."""
         self._token = 0
         self._pieces = asyncio.Semaphore(_PIECES_AT_ONCE)
+        self._flights = WeakValueDictionary[str, asyncio.Lock]()
 
     async def hear(self, host: str) -> Words:
         answer = await self._ask("hear", host=host)
-        with _understood():
+        with understood():
             token, said, silent_s = answer
             return Words(int(token), str(said), float(silent_s))
 
@@ -96,7 +85,7 @@ class RemoteTarget:
 
     async def tell(self, said: str) -> Sequence[str]:
         answer = await self._ask("tell", said=said)
-        with _understood():
+        with understood():
             return [str(host) for host in answer]
 
     async def start(self, ref: AttemptRef, job: Job, *, note: str) -> Started | Postponed:
@@ -114,10 +103,10 @@ class RemoteTarget:
         try:
             channel = await self._connected()
             said = await channel.ask("look", jobs=[job.ref for job in jobs], within_s=within_s)
-            with _understood():
+            with understood():
                 found = zip(jobs, said, strict=True)
                 return {job.ref: _STATES[kind].validate_python(one) for job, (kind, one) in found}
-        except (Unavailable, _Nonsense) as error:
+        except (Unavailable, Nonsense) as error:
             why = str(error)
             await asyncio.sleep(min(within_s, 1.0))
             return {job.ref: CannotTell(why) for job in jobs}
@@ -133,7 +122,7 @@ class RemoteTarget:
         found: list[Started] = []
         size = 0
         while some := await self._ask("found", skip=len(found)):
-            with _understood():
+            with understood():
                 found += [Started(wire.read_ref(ref), str(note)) for ref, note in some]
                 size += sum(_OF_A_JOB + len(note) for _, note in some)
             if size > _MOST_FOUND:
@@ -145,23 +134,32 @@ class RemoteTarget:
         self._to_end.pop(job.ref, None)
         await self._ask("forget", ref=job.ref)
 
-    async def fill(self, run: PurePath, folder: PurePath, files: Sequence[JobFile]) -> Collection[str]:
-        missing = await self._change("fill", run=str(run), folder=str(folder), files=list(files))
-        with _understood():
+    async def fill(self, folder: PurePath, files: Sequence[JobFile]) -> Collection[str]:
+        missing = await self._change("fill", folder=str(folder), files=list(files))
+        with understood():
             return {digest for digest in missing if isinstance(digest, str)}
 
-    async def keep(self, run: PurePath, folder: PurePath, names: Sequence[str]) -> Sequence[JobFile]:
-        said = await self._change("keep", run=str(run), folder=str(folder), names=list(names))
-        with _understood():
+    async def keep(self, folder: PurePath, names: Sequence[str]) -> Sequence[JobFile]:
+        said = await self._change("keep", folder=str(folder), names=list(names))
+        with understood():
             return _FILES.validate_python(said)
 
-    async def put(self, run: PurePath, file: JobFile, source: int) -> None:
-        part = f".{secrets.token_hex(8)}.part"
-        for at in range(0, max(1, file.size_bytes), _PIECE_BYTES):
-            piece = await asyncio.to_thread(os.pread, source, _PIECE_BYTES, at)
-            async with self._pieces:
-                await self._change("write", run=str(run), part=part, at=at, data=b64encode(piece).decode())
-        await self._change("finish", run=str(run), part=part, sha256=file.sha256)
+    async def put(self, folder: PurePath, file: JobFile, source: int, sent: Callable[[int], None]) -> None:
+        change = partial(self._change, folder=str(folder), sha256=file.sha256)
+        async with self._flights.setdefault(file.sha256, asyncio.Lock()):
+            for _ in range(2):  # the part that an earlier life has left may be damaged
+                if (arrived := await change("arrived")) is None:
+                    return
+                with understood():
+                    places = range(max(0, arrived), max(1, file.size_bytes), _PIECE_BYTES)
+                for at in places:
+                    async with self._pieces:
+                        piece = await asyncio.to_thread(os.pread, source, _PIECE_BYTES, at)
+                        await change("write", at=at, data=b64encode(piece).decode())
+                    sent(at + len(piece))
+                if await change("finish"):
+                    return
+        raise OSError(f"{file.name} has arrived damaged, or has changed meanwhile")
 
     async def get(self, folder: PurePath, file: JobFile) -> AsyncIterator[bytes]:
         at = 0

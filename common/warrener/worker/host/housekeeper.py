@@ -10,12 +10,13 @@ import concurrent.futures
 import fcntl
 import os
 import threading
-from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping
+from contextlib import closing, contextmanager
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from random import Random
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import structlog
 
@@ -33,6 +34,11 @@ from warrener.messages.run_ends import AskEnds, Ends, RunEnd
 from warrener.messages.wire import decode
 from warrener.runtime.questions import first_answer
 
+if TYPE_CHECKING:
+    from warrener.housekeeping.far_cleaning import FarCleaning
+    from warrener.targets.remote.channel import Connect
+
+T = TypeVar("T")
 _SELDOM_S = 3600.0
 _OFTEN_S = 60.0
 _ANSWER_S = 10.0
@@ -68,42 +74,43 @@ class Housekeeper:
     def _every_s(self) -> float:
         return _SELDOM_S if self._keep_s is None else min(_SELDOM_S, max(_OFTEN_S, self._keep_s / 24))
 
-    async def run(self) -> None:
-        """Clean for ever; errors are logged, and the cleaning is tried again."""
+    async def run(self, elsewhere: Connect | None = None) -> None:
+        """Clean for ever: this site, or the one behind a channel. Errors are logged, and it is tried again."""
         while True:
             await asyncio.sleep(self._every_s * self._rng.uniform(0.5, 1))
             try:
-                await self.clean()
+                await (self.clean() if elsewhere is None else self.clean_elsewhere(elsewhere))
             except (OSError, Unavailable) as error:
-                log.warning("the site is not cleaned this time", site=str(self._site.root), reason=str(error))
+                where = str(self._site.root) if elsewhere is None else "the host of the jobs"
+                log.warning("the site is not cleaned this time", site=where, reason=str(error))
 
     async def clean(self) -> list[Going]:
         """Remove unneeded folders, unless another worker does so, or just did. Raises OSError, or Unavailable."""
-        loop, stop = asyncio.get_running_loop(), threading.Event()
-        cleaning = asyncio.create_task(in_thread(self._clean, loop, stop))
-        try:
-            return await asyncio.shield(cleaning)
-        except asyncio.CancelledError:
-            stop.set()
-            await asyncio.wait([cleaning])
-            raise
 
-    def _clean(self, loop: asyncio.AbstractEventLoop, stop: threading.Event) -> list[Going]:
-        with _turn(self._site.root, self._every_s / 2) as ours:
-            if not ours:
-                return []
-            cleaning = Cleaning(self._site, lambda runs: self._wait(loop, stop, runs), step=_Pace(stop).step)
-            disk = os.statvfs(self._site.root)
-            keeping = keeping_of(self._keep_s, disk.f_blocks * disk.f_frsize)
+        def in_turn(pace: _Pace) -> list[Going]:
+            with _turn(self._site.root, self._every_s / 2) as ours:
+                return self._clean(Cleaning(self._site, self._asking(pace), step=pace.step)) if ours else []
+
+        return await _Pace().run(in_turn)
+
+    async def clean_elsewhere(self, connect: Connect) -> list[Going]:
+        """Remove unneeded folders from the host of the jobs. Raises OSError, or Unavailable."""
+        from warrener.housekeeping.far_cleaning import FarCleaning  # other workers start sooner without it
+
+        with closing(await connect()) as channel:
+            return await _Pace().run(lambda pace: self._clean(FarCleaning(channel, self._asking(pace), pace.wait)))
+
+    def _clean(self, cleaning: Cleaning | FarCleaning) -> list[Going]:
+        try:
+            keeping = keeping_of(self._keep_s, cleaning.disk_bytes())
             if keeping.free_bytes is not None and cleaning.free_bytes() >= keeping.free_bytes:
                 return []
-            try:
-                found = cleaning.look(keeping)
-                if cleaning.is_doubtful:
-                    log.warning("the store knows none of the runs at this site, so no folder is removed")
-                done = cleaning.remove(what_goes(found, keeping, cleaning.free_bytes()))
-            except Stopped:
-                return []
+            found = cleaning.look(keeping)
+            if cleaning.is_doubtful:
+                log.warning("the store knows none of the runs at this site, so no folder is removed")
+            done = cleaning.remove(what_goes(found, keeping, cleaning.free_bytes()))
+        except Stopped:
+            return []
         for one in done.gone:
             log.info(
                 "removed a folder that no run needs", what=f"{one.found.what} {one.found.name}", why=one.why,
@@ -113,20 +120,8 @@ class Housekeeper:
             log.warning("a folder at the site cannot be removed", what=trouble)
         return done.gone
 
-    def _wait(
-        self, loop: asyncio.AbstractEventLoop, stop: threading.Event, runs: Collection[RunId]
-    ) -> Mapping[RunId, RunEnd]:
-        """Wait for an answer in the thread that cleans; raises Stopped when the worker ends meanwhile."""
-        asking = asyncio.run_coroutine_threadsafe(self._ask(runs), loop)
-        while True:
-            try:
-                return asking.result(_LOOK_S)
-            except concurrent.futures.TimeoutError:
-                if asking.done():
-                    raise
-                if stop.is_set():
-                    asking.cancel()
-                    raise Stopped from None
+    def _asking(self, pace: _Pace) -> Callable[[Collection[RunId]], Mapping[RunId, RunEnd]]:
+        return lambda runs: pace.wait(self._ask(runs))
 
     async def _ask(self, runs: Collection[RunId]) -> Mapping[RunId, RunEnd]:
         """Ask the schedulers which runs are over; raises Unavailable without an answer."""
@@ -150,10 +145,32 @@ class Housekeeper:
 
 
 class _Pace:
-    """The pace of a cleaning: it leaves time of the disk and the processor to others between files."""
+    """The thread of a cleaning: it leaves time to others between files, and raises Stopped when the worker ends."""
 
-    def __init__(self, stop: threading.Event) -> None:
-        self._stop, self._files = stop, 0
+    def __init__(self) -> None:
+        self._loop, self._stop, self._files = asyncio.get_running_loop(), threading.Event(), 0
+
+    async def run(self, work: Callable[[_Pace], T]) -> T:
+        working = asyncio.create_task(in_thread(work, self))
+        try:
+            return await asyncio.shield(working)
+        except asyncio.CancelledError:
+            self._stop.set()
+            await asyncio.wait([working])
+            raise
+
+    def wait(self, question: Coroutine[Any, Any, T]) -> T:
+        """Wait in the thread for an answer from the worker's loop."""
+        asking = asyncio.run_coroutine_threadsafe(question, self._loop)
+        while True:
+            try:
+                return asking.result(_LOOK_S)
+            except concurrent.futures.TimeoutError:
+                if asking.done():
+                    raise
+                if self._stop.is_set():
+                    asking.cancel()
+                    raise Stopped from None
 
     def step(self) -> None:
         self._files += 1

@@ -22,8 +22,9 @@ from warrener.rules.alerts import clean, one_line, redacted
 from warrener.settings import Settings
 from warrener_services.cli.screen import say, show
 
-from . import broker, deployment, gateway, gossip, host, jobs, leftovers, mail, store
+from . import broker, deployment, gateway, gossip, host, leftovers, mail, store
 from .findings import Condition, Finding, Look, fault
+from .jobs import looks as jobs
 
 _LIMIT_S = 30.0
 _SAID = 300
@@ -40,7 +41,7 @@ T = TypeVar("T")
 
 _LOOKS: Sequence[tuple[str, Look]] = (
     *host.LOOKS,  # things that others rest on come first
-    *jobs.LOOKS,
+    (jobs.ABOUT, jobs.look),
     ("site's use", leftovers.look),
     ("broker", broker.look),
     ("store", store.look),
@@ -52,15 +53,20 @@ _LOOKS: Sequence[tuple[str, Look]] = (
 
 def examine(*, as_json: bool) -> bool:
     """Look, and show the findings; return whether there is a fault. Raises InvalidSettings."""
-    findings = asyncio.run(_examine(Settings.read(), _print_json if as_json else _print_text))
+    return report(_found(Settings.read()), as_json=as_json)
+
+
+def report(found: AsyncIterator[Finding], *, as_json: bool) -> bool:
+    """Show findings as they come; return whether there is a fault."""
+    findings = asyncio.run(_shown(found, _print_json if as_json else _print_text))
     if not as_json:
         _print_sum(findings)
     return any(finding.health is Condition.FAULT for finding in findings)
 
 
-async def _examine(settings: Settings, show: Callable[[Finding], None]) -> list[Finding]:
+async def _shown(found: AsyncIterator[Finding], show: Callable[[Finding], None]) -> list[Finding]:
     findings = []
-    async for finding in _found(settings):
+    async for finding in found:
         show(finding)
         findings.append(finding)
     return findings

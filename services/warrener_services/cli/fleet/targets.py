@@ -8,10 +8,12 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from warrener_services.cli.options import AsJson
+from warrener_services.cli.upkeep.clean import Age, DryRun, Free, Most, Yes, clean_site, read_keeping
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from warrener.settings import Settings
     from warrener.values.json_text import Json
     from warrener.workflows.targets_file.described import Described
 
@@ -22,6 +24,10 @@ _EPILOG = """\
   warrener targets apply targets.yaml --dry-run     # what would change
   warrener targets apply targets.yaml
   warrener targets pause hpc --reason "new disks"
+
+On the host of a worker, and with its settings:
+  warrener targets check --job                      # try the target, up to a real job
+  warrener targets clean --dry-run
 
 Workflows name what the file describes: [bold]job: {program: gromacs, target: hpc}[/bold].
 """
@@ -35,6 +41,9 @@ targets = typer.Typer(
 
 
 TheTarget = Annotated[str, typer.Argument(metavar="NAME", help="A target, or `here` for jobs that name none.")]
+OwnTarget = Annotated[
+    str | None, typer.Argument(metavar="[NAME]", help="The target of this worker's settings; may be left out.")
+]
 
 
 def register(app: typer.Typer) -> None:
@@ -155,6 +164,56 @@ def resume(name: TheTarget, *, as_json: AsJson = False) -> None:
         say_json(done)
     else:
         say(f"Target {name} gets jobs again.")
+
+
+@targets.command("check")
+def check(
+    name: OwnTarget = None,
+    *,
+    job: Annotated[bool, typer.Option("--job", help="Run a short job there, too.")] = False,
+    wait: Annotated[str, typer.Option(metavar="TIME", help="How long that job may wait in a queue.")] = "10m",
+    as_json: AsJson = False,
+) -> None:
+    """Try a target with its worker's settings: login, folder, batch system, options and programs."""
+    from warrener.errors import Refused
+    from warrener.rules.retries import read_duration
+    from warrener_services.cli.doctor.examination import report
+    from warrener_services.cli.doctor.jobs import looks
+
+    try:
+        within_s = read_duration(wait).total_seconds()
+    except ValueError as error:
+        raise Refused(f"--wait: {error}") from None
+    found = looks.check(_settings_of(name), job_within_s=within_s if job else None)
+    raise typer.Exit(1 if report(found, as_json=as_json) else 0)
+
+
+@targets.command("clean")
+def clean(
+    name: OwnTarget = None, *, older_than: Age = None, keep_free: Free = None, most: Most = None,
+    dry_run: DryRun = False, as_json: AsJson = False, yes: Yes = False,
+) -> None:  # fmt: skip
+    """Remove folders of finished runs, and cached files, from a target, with its worker's settings."""
+    keeping = read_keeping(older_than, keep_free, most)
+    clean_site(_settings_of(name), keeping, of_jobs=True, dry_run=dry_run, as_json=as_json, yes=yes)
+
+
+def _settings_of(name: str | None) -> Settings:
+    """Return the settings of a target's worker; raises Refused if those at hand lead to another target."""
+    from warrener.errors import Refused
+    from warrener.lanes import HERE
+    from warrener.runtime.logs import configure_logs
+    from warrener.settings import Settings
+    from warrener.values.problems import printable
+
+    configure_logs("error")
+    settings = Settings.read()
+    if name not in (None, own := settings.target or HERE):
+        raise Refused(
+            f"these settings lead to the target {own}, and only a worker of {printable(name or '')} knows the way"
+            " there: run this on its host, with its WARRENER_TARGET, WARRENER_JOBS_AT and WARRENER_BATCH_SYSTEM"
+        )
+    return settings
 
 
 def _names(described: Described) -> list[str]:

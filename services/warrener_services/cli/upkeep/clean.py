@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener_services.cli.options import AsJson
+
 if TYPE_CHECKING:
-    from warrener.housekeeping.cleaning import Cleaned
+    from warrener.housekeeping.cleaning import Cleaned, Cleaning
+    from warrener.housekeeping.far_cleaning import FarCleaning
     from warrener.housekeeping.retention import FoundFolders, Going, Retention
     from warrener.ids import RunId
     from warrener.messages.run_ends import RunEnd
+    from warrener.settings import Settings
 
 _EPILOG = """\
 [bold]Examples[/bold]
@@ -25,6 +30,7 @@ it goes only by --older-than. Workers clean by themselves too, as WARRENER_KEEP_
 """
 _DAYS = "7d"
 _SHOWN = 40
+_NAME = 44
 _TOLD_EVERY = 5_000
 
 Age = Annotated[
@@ -32,6 +38,8 @@ Age = Annotated[
 ]
 Free = Annotated[str | None, typer.Option(metavar="SIZE", help="The oldest, until so much of the disk is free.")]
 Most = Annotated[str | None, typer.Option(metavar="SIZE", help="The oldest, until everything takes no more than this.")]
+DryRun = Annotated[bool, typer.Option("--dry-run", help="Only show what would go.")]
+Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")]
 
 
 def register(app: typer.Typer) -> None:
@@ -40,49 +48,49 @@ def register(app: typer.Typer) -> None:
 
 
 def clean(
-    *,
-    older_than: Age = None,
-    keep_free: Free = None,
-    most: Most = None,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would go.")] = False,
-    as_json: Annotated[bool, typer.Option("--json", help="Print JSON.")] = False,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")] = False,
-) -> None:
+    *, older_than: Age = None, keep_free: Free = None, most: Most = None, dry_run: DryRun = False,
+    as_json: AsJson = False, yes: Yes = False,
+) -> None:  # fmt: skip
     """Remove folders of finished runs, and unused environments, from the site of this host."""
-    import sys
-
-    from warrener.client.blocking import Client
-    from warrener.errors import Refused
-    from warrener.files.site import Site
-    from warrener.housekeeping.cleaning import Cleaned, Cleaning
-    from warrener.housekeeping.retention import what_goes
     from warrener.settings import Settings
 
-    keeping = _keeping(older_than, keep_free, most)
+    keeping = read_keeping(older_than, keep_free, most)
+    clean_site(Settings.read(), keeping, of_jobs=False, dry_run=dry_run, as_json=as_json, yes=yes)
+
+
+def clean_site(
+    settings: Settings, keeping: Retention, *, of_jobs: bool, dry_run: bool, as_json: bool, yes: bool
+) -> None:
+    """Show what would go, ask, and remove it. `of_jobs`: at the place of the jobs, which may be behind SSH."""
+    import sys
+
+    from warrener.errors import Refused
+    from warrener.housekeeping.cleaning import Cleaned
+    from warrener.housekeeping.retention import what_goes
+
     if not (dry_run or yes) and (as_json or not sys.stdin.isatty()):
         raise Refused("this is no terminal to ask at: give --yes to remove, or --dry-run to look")
-    settings = Settings.read()
-    site = Site(settings.site, settings.site_folder)
-    with Client() as client:
-        cleaning = Cleaning(site, _asking(client.ends), step=_progress())
+    is_far = of_jobs and bool(settings.jobs_at)
+    where = settings.jobs_at if is_far else str(settings.site_folder)
+    with _cleaning(settings, is_far=is_far) as cleaning:
         try:
             free_bytes = cleaning.free_bytes()
             found = cleaning.look(keeping)
             if cleaning.is_doubtful:
                 raise Refused(
-                    f"the gateway knows none of the runs at {site.root}, so it may be another deployment's, and nothing"
+                    f"the gateway knows none of the runs at {where}, so it may be another deployment's, and nothing"
                     " is removed: check WARRENER_GATEWAY; if it is the right one, run something at this site first"
                 )
             going = what_goes(found, keeping, free_bytes)
             if not as_json:
-                _show(going, f"{site.root}", free_bytes)
+                _show(going, where, free_bytes)
             if going and not (dry_run or yes):
                 typer.confirm("Remove this for good?", abort=True)
             done = Cleaned() if dry_run else cleaning.remove(going)
         except BrokenPipeError:
             raise  # the reader of the list has seen enough
         except OSError as error:
-            raise Refused(f"{error.filename or site.root} cannot be cleaned: {error.strerror or error}") from error
+            raise Refused(f"{error.filename or where} cannot be cleaned: {error.strerror or error}") from error
     if as_json:
         _print(going, done)
     elif not dry_run:
@@ -91,7 +99,30 @@ def clean(
         raise typer.Exit(1)
 
 
-def _keeping(older_than: str | None, keep_free: str | None, most: str | None) -> Retention:
+@contextmanager
+def _cleaning(settings: Settings, *, is_far: bool) -> Iterator[Cleaning | FarCleaning]:
+    import asyncio
+
+    from warrener.client.blocking import Client
+    from warrener.files.site import Site
+    from warrener.housekeeping.cleaning import Cleaning
+
+    with Client() as client:
+        if not is_far:
+            yield Cleaning(Site(settings.site, settings.site_folder), _asking(client.ends), step=_progress())
+            return
+        from warrener.housekeeping.far_cleaning import CLEANER, FarCleaning
+        from warrener_services.job_submission.place import JobsPlace
+
+        with asyncio.Runner() as runner:
+            place, wait = JobsPlace(settings), runner.get_loop().run_until_complete
+            try:
+                yield FarCleaning(wait(place.way(program=CLEANER)()), _asking(client.ends), wait)
+            finally:
+                wait(place.close())
+
+
+def read_keeping(older_than: str | None, keep_free: str | None, most: str | None) -> Retention:
     """Read the options; raises Refused."""
     from warrener.errors import Refused
     from warrener.housekeeping.retention import Retention
@@ -137,14 +168,14 @@ def _progress() -> Callable[[], None]:
 
 def _show(going: Sequence[Going], where: str, free_bytes: int) -> None:
     from warrener.values.sizes import size_text
-    from warrener_services.cli.screen import say, show_table, span
+    from warrener_services.cli.screen import one_line, say, show_table, span
 
     if not going:
         say(f"Nothing has to go from {where}; {size_text(free_bytes)} are free.")
         return
     rows = [
         (
-            f"{one.found.what} {one.found.name}",
+            one_line(f"{one.found.what} {one.found.name}", _NAME),
             size_text(one.found.size_bytes),
             span(one.found.unneeded_s or 0),
             one.why,

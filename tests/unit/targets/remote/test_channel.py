@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
 import sys
 from asyncio.subprocess import PIPE
 from pathlib import Path
@@ -11,7 +12,7 @@ import pytest
 
 from warrener.errors import Unavailable
 from warrener.targets.remote.channel import Channel
-from warrener.targets.remote.packing import START
+from warrener.targets.remote.packing import START, packed
 
 
 @pytest.mark.parametrize(
@@ -27,3 +28,9 @@ async def test_a_host_hears_us_out_before_it_says_why_it_cannot(before: str, say
         await Channel(there.stdout, there.stdin, lambda: None).begin(said)
     await there.stdin.drain()  # raises if a part was not read
     await there.communicate()
+
+
+@pytest.mark.parametrize("program", ["targets.remote.serve", "targets.remote.survey", "housekeeping.cleaner"])
+def test_a_program_needs_nothing_but_python_and_what_travels_with_it(program: str, tmp_path: Path) -> None:
+    subprocess.run(["tar", "x"], input=packed().tar, cwd=tmp_path, check=True, capture_output=True)
+    subprocess.run([sys.executable, "-E", "-S", "-c", f"import warrener.{program}"], cwd=tmp_path, check=True)

@@ -55,10 +55,13 @@ _LONGEST = 300
 
 
 class Slurm:
-    """Jobs by Slurm's commands, as the present user. `options`: further options of `sbatch`, such as a partition."""
+    """Jobs by Slurm's commands, as the present user. `options`: further options of `sbatch`, such as a partition.
 
-    def __init__(self, options: Sequence[str] = ()) -> None:
-        self._options = tuple(options)
+    `uid`: that user's number, if the commands run on another host.
+    """
+
+    def __init__(self, options: Sequence[str] = (), uid: int | None = None) -> None:
+        self._options, self._uid = tuple(options), os.getuid() if uid is None else uid
 
     def asks_for(self, job: Job) -> Sequence[str]:
         asked, options = job.resources, dict(job.options)
@@ -91,7 +94,7 @@ class Slurm:
 
     def look(self) -> Question[Rows]:
         # The name and the folder come last: in those of other people's jobs may be anything.
-        argv = ("squeue", "-r", "-t", "all", "-u", str(os.getuid()), "-o", "%i|%T|%r|%N|%j|%Z")
+        argv = ("squeue", "-r", "-t", "all", "-u", str(self._uid), "-o", "%i|%T|%r|%N|%j|%Z")
         return Question(argv, _looked, costs="look")
 
     def history(self, batches: Collection[str]) -> Question[Rows]:

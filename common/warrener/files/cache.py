@@ -1,0 +1,44 @@
+"""Folders that keep copies of files by their SHA-256, between two water marks.
+
+Beyond the high mark, the files go whose last use is the longest ago, down to the low mark. A hard link to a file is a
+reference, which spares it. So is a name that begins with a dot, for a day after its last change: that file is arriving.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from warrener.files.regular import disk_time_s, entered
+
+LOW: Final = 0.8
+"""The low mark, as a share of the high one."""
+_MOST_FILES: Final = 100_000
+_ARRIVES_WITHIN_S: Final = 86_400.0
+
+
+def counted(size_bytes: int, most_bytes: int) -> int:
+    """Return the room that a file counts for. Small ones count more, as sites bound the number of files, too."""
+    return max(size_bytes, most_bytes // _MOST_FILES)
+
+
+def make_room(cache: Path, coming_bytes: int, most_bytes: int) -> int:
+    """Remove files if so many more bytes would pass the high mark; return how many it has with them. Raises OSError."""
+    with entered(cache) as folder:
+        now_s, there = disk_time_s(folder), []
+        for name in os.listdir(folder):  # noqa: PTH208 - a descriptor
+            with suppress(FileNotFoundError):  # it has just arrived, and has another name
+                there.append((os.stat(name, dir_fd=folder, follow_symlinks=False), name))
+        taken_bytes = coming_bytes + sum(counted(about.st_size, most_bytes) for about, _ in there)
+        low_bytes = most_bytes * (LOW if taken_bytes > most_bytes else 1)
+        for about, name in sorted(there, key=lambda one: one[0].st_ctime_ns):
+            if taken_bytes <= low_bytes:
+                break
+            is_arriving = name.startswith(".") and now_s - about.st_ctime < _ARRIVES_WITHIN_S
+            if about.st_nlink == 1 and not is_arriving:
+                with suppress(OSError):
+                    os.unlink(name, dir_fd=folder)
+                    taken_bytes -= counted(about.st_size, most_bytes)
+    return taken_bytes

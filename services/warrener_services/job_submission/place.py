@@ -1,0 +1,74 @@
+"""The place where the jobs of a worker run, as its settings say: for the worker, and for the commands of admins."""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+from pathlib import Path
+from random import SystemRandom
+from typing import Any
+from urllib.parse import urlsplit
+
+from warrener.closing import Closing
+from warrener.errors import InvalidSettings
+from warrener.files.site import Site
+from warrener.kinds import Kind
+from warrener.lanes import HERE
+from warrener.settings import Settings
+from warrener.ssh.hosts import SshHosts
+from warrener.target import KeepersPlace, Target
+from warrener.targets.batch.reach import Here
+from warrener.targets.batch.systems import BATCH_SYSTEMS
+from warrener.targets.batch.target import HEEDS_S, BatchTarget
+from warrener.targets.control_groups import find_groups
+from warrener.targets.keepers import KeeperFolder
+from warrener.targets.local import LocalTarget
+from warrener.targets.remote.by_ssh import at_url
+from warrener.targets.remote.cached_files import CACHE_BYTES
+from warrener.targets.remote.channel import Connect
+from warrener.targets.remote.target import RemoteTarget
+from warrener.worker.program import site_of, worker_name
+
+
+class JobsPlace(Closing):
+    """This host or another one, by itself or by a batch system. All that it opens shares one SSH connection."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.settings, there = settings, urlsplit(settings.jobs_at)
+        self.targets = () if settings.target in ("", HERE) else (settings.target,)
+        """The names under which the worker takes jobs."""
+        self.worker = worker_name(settings, Kind.JOB, self.targets)
+        self.site = Site(settings.site, Path(there.path)) if settings.jobs_at else site_of(settings)
+        """The folders as the jobs see them."""
+        self._hosts = SshHosts(settings.ssh_folder)
+
+    async def close(self) -> None:
+        await self._hosts.close()
+
+    def way(self, **said: Any) -> Connect:
+        """Return what starts a program on the host behind SSH, as `by_ssh` does."""
+        return at_url(self._hosts, self.settings.jobs_at, self.settings.jobs_python, **said)
+
+    async def target(self) -> tuple[Target, KeepersPlace | None]:
+        """Return the target and, where others could reach its jobs too, the place that knows their keeper."""
+        settings, site = self.settings, self.site
+        options = shlex.split(settings.batch_options)
+        orphan_after_s = None if settings.orphan_after == "never" else settings.orphan_after.total_seconds()
+        if settings.jobs_at:
+            connect = self.way(
+                worker=self.worker, orphan_after_s=orphan_after_s, batch_system=settings.batch_system, options=options,
+                env={}, patience={}, heeds_s=HEEDS_S,
+                cache_bytes=CACHE_BYTES if settings.keep_inputs is None else settings.keep_inputs,
+            )  # fmt: skip
+            remote = RemoteTarget(connect, SystemRandom())
+            return remote, remote
+        if settings.batch_system:
+            keeper, system = (
+                KeeperFolder(site.keepers / self.worker, orphan_after_s),
+                BATCH_SYSTEMS[settings.batch_system],
+            )
+            return BatchTarget(site.attempts, system(options), Here(), keeper=keeper), keeper
+        try:
+            return LocalTarget(site.attempts, await asyncio.to_thread(find_groups, settings.cgroup)), None
+        except OSError as error:
+            raise InvalidSettings(f"WARRENER_CGROUP is {settings.cgroup!r}: {error}") from error
