@@ -7,17 +7,25 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Annotated, Literal
 
-from pydantic import BeforeValidator, Field
+from pydantic import AfterValidator, BeforeValidator, Field
 
 from warrener.rules.retries import PositiveDuration
 from warrener.settings.common import CommonSettings
 from warrener.settings.texts import Listed, Name, OptionalPath, Size
+from warrener.values.secrets import REFERENCE, SECRET_NAME, is_reference
 
 
 def _roots(value: object) -> object:
     if not isinstance(value, str):
         return value
     return tuple(part.strip() for part in re.findall(r"(?:ro:)?[^:\s][^:]*", value))
+
+
+def _in_a_folder(text: str) -> str:
+    folder, _, name = text.rpartition("/")
+    if text and not (is_reference(folder) and SECRET_NAME.fullmatch(name)):
+        raise ValueError("write secret://FOLDER/NAME, such as secret://hpc/key: any job could ask for secret://NAME")
+    return text
 
 
 class SiteSettings(CommonSettings):
@@ -40,6 +48,9 @@ class SiteSettings(CommonSettings):
     ssh: OptionalPath = None
     """The folder of this worker's SSH files, as OpenSSH writes them: `known_hosts`, `id_ed25519` or other keys, and
     `config` if users or ports differ. Default `<state>/ssh`."""
+    ssh_key: Annotated[str, AfterValidator(_in_a_folder)] = ""
+    """The private key of this worker's logins, in place of those among its SSH files: `secret://hpc/key` is the file
+    `hpc/key` among its secrets. No workflow can name a secret in a folder."""
     env_builder: Literal["auto", "uv", "pip"] = "auto"
     """The builder of environments; `auto`: uv if it is there, otherwise `python -m venv` and pip, which is slower."""
     secrets: OptionalPath = None
@@ -76,6 +87,10 @@ class SiteSettings(CommonSettings):
     @property
     def ssh_folder(self) -> Path:
         return self.ssh or self.state / "ssh"
+
+    @property
+    def ssh_key_file(self) -> Path | None:
+        return self.secrets_folder / self.ssh_key.removeprefix(REFERENCE) if self.ssh_key else None
 
     @property
     def secrets_folder(self) -> Path:

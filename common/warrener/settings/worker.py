@@ -14,7 +14,7 @@ from warrener.rules.retries import PositiveDuration
 from warrener.settings.common import CommonSettings
 from warrener.settings.texts import Listed, Name
 
-_FOLDER_ON_A_HOST = re.compile(r"ssh://[A-Za-z0-9._-]+(:[0-9]{1,5})?/(?!~)\S+")
+_FOLDER_ON_A_HOST = re.compile(r"ssh://([A-Za-z0-9._-]+@)?[A-Za-z0-9._-]+(:[0-9]{1,5})?/(?!~)\S+")
 
 
 class WorkerSettings(CommonSettings):
@@ -31,7 +31,7 @@ class WorkerSettings(CommonSettings):
     others. Default: those that name none."""
     jobs_at: str = ""
     """Where the jobs of this worker run, if not on its host: `ssh://hpc.example.org/scratch/warrener`, a host and a
-    folder there."""
+    folder there; `ssh://ada@hpc.example.org:2222/…` with a user and a port."""
     jobs_python: str = "python3"
     """The Python 3.11 or newer of that host, by its name or path."""
     batch_system: Literal["", "slurm"] = ""
@@ -73,8 +73,7 @@ class WorkerSettings(CommonSettings):
     def _is_a_folder_on_a_host(cls, text: str) -> str:
         if text and not _FOLDER_ON_A_HOST.fullmatch(text):
             raise ValueError(
-                "write ssh://HOST/FOLDER or ssh://HOST:PORT/FOLDER, with the whole path of the folder; the user's name"
-                " goes into the file `config` of WARRENER_SSH"
+                "write ssh://HOST/FOLDER or ssh://USER@HOST:PORT/FOLDER, with the whole path of the folder"
             )
         return text
 

@@ -40,7 +40,7 @@ class JobsPlace(Closing):
         self.worker = worker_name(settings, Kind.JOB, self.targets)
         self.site = Site(settings.site, Path(there.path)) if settings.jobs_at else site_of(settings)
         """The folders as the jobs see them."""
-        self._hosts = SshHosts(settings.ssh_folder)
+        self._hosts = SshHosts(settings.ssh_folder, key=settings.ssh_key_file, user=there.username or "")
 
     async def close(self) -> None:
         await self._hosts.close()

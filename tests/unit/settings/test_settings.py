@@ -65,7 +65,7 @@ def test_what_is_given_wins(monkeypatch: pytest.MonkeyPatch) -> None:
         ("ENV_BUILDER", "conda"),
         ("STATE", ""),
         ("JOBS_AT", "hpc:/scratch"),
-        ("JOBS_AT", "ssh://ada@hpc/scratch"),
+        ("JOBS_AT", "ssh://ada:password@hpc/scratch"),
         ("JOBS_AT", "ssh://hpc"),
         ("JOBS_AT", "ssh://hpc/~/jobs"),
         ("BATCH_OPTIONS", "partition=long"),

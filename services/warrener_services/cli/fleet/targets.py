@@ -26,6 +26,7 @@ _EPILOG = """\
   warrener targets pause hpc --reason "new disks"
 
 On the host of a worker, and with its settings:
+  warrener targets trust                            # compare the key of its SSH host, and pin it
   warrener targets check --job                      # try the target, up to a real job
   warrener targets clean --dry-run
 
@@ -164,6 +165,18 @@ def resume(name: TheTarget, *, as_json: AsJson = False) -> None:
         say_json(done)
     else:
         say(f"Target {name} gets jobs again.")
+
+
+@targets.command("trust")
+def trust(
+    name: Annotated[str, typer.Argument(metavar="[NAME]", help="This worker's target, or any HOST or HOST:PORT.")] = "",
+    *,
+    fingerprint: Annotated[str, typer.Option(metavar="SHA256:…", help="Pin it if it is this one; do not ask.")] = "",
+) -> None:
+    """Show the key of an SSH host, and pin it for this worker once you have compared it."""
+    from .host_keys import compare_and_pin
+
+    compare_and_pin(_settings_of(None), name, fingerprint)
 
 
 @targets.command("check")

@@ -1,0 +1,50 @@
+"""`warrener targets trust`: a person compares the key of an SSH host before any worker logs in there."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import sys
+from urllib.parse import urlsplit
+
+import typer
+
+from warrener.errors import Refused
+from warrener.lanes import HERE
+from warrener.settings import Settings
+from warrener.ssh.hosts import Host
+from warrener.ssh.trust import offered_key, pin
+from warrener_services.cli.screen import say
+
+_HOST = re.compile(r"(?:[\w.-]+@)?([a-z0-9._-]{1,255})(?::([0-9]{1,5}))?")
+_LAST_PORT = 65_535
+
+
+def compare_and_pin(settings: Settings, name: str, fingerprint: str) -> None:
+    """Pin the key of a host if it has this fingerprint, or if the person says so. Raises Refused and Unavailable."""
+    offered = asyncio.run(offered_key(settings.ssh_folder, _host_of(settings, name)))
+    say(f"{offered.name} shows the key {offered.fingerprint} ({offered.key.split()[0]}).")
+    if fingerprint and fingerprint != offered.fingerprint:
+        raise Refused("that is not the key that you expect, and nothing is changed; ask the host's admins why")
+    if offered.fingerprint in offered.pinned:
+        say("It is pinned already.")
+        return
+    if offered.pinned:
+        say(f"It has CHANGED from {', '.join(offered.pinned)}: the host is new, or somebody pretends to be it.")
+    if not fingerprint:
+        if not sys.stdin.isatty():
+            raise Refused("this is no terminal to ask at: give --fingerprint with the one that its admins publish")
+        typer.confirm("Is this the fingerprint that its admins publish?", abort=True)
+    try:
+        pin(settings.ssh_folder, offered)
+    except OSError as error:
+        raise Refused(f"{settings.ssh_folder}/known_hosts cannot be written: {error.strerror}") from error
+    say(f"It is pinned in {settings.ssh_folder}/known_hosts. Workers that run take it at once.")
+
+
+def _host_of(settings: Settings, name: str) -> Host:
+    is_own = settings.jobs_at and name in ("", settings.target or HERE)
+    found = _HOST.fullmatch((urlsplit(settings.jobs_at).netloc if is_own else name).lower())
+    if found is None or int(found[2] or 0) > _LAST_PORT:
+        raise Refused("name a HOST or HOST:PORT, or set WARRENER_JOBS_AT as the worker has it")
+    return found[1], int(found[2]) if found[2] else None
