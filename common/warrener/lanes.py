@@ -1,7 +1,8 @@
 """Lanes: the queues of orders. Workers share those of their kind, or of their apps, and each has one of its own.
 
 `job`, `stage` and `env` are lanes of kinds. `job.hpc` is the lane of jobs for the target `hpc`, `call.plots` that of
-the app `plots`, and `worker.w1` that of one worker.
+the app `plots`, and `worker.w1` that of one worker. Where owners have accounts of their own, `job.hpc--ada` has the
+jobs for the account `ada`.
 
 Ready tasks with the same limits stand in a line of their own: `licence@job` has the jobs with the limit `licence`.
 """
@@ -12,12 +13,16 @@ from collections.abc import Iterable
 from functools import lru_cache
 from typing import NewType
 
+from warrener.ids import is_name
 from warrener.kinds import SITE_BOUND, Kind
 
 Lane = NewType("Lane", str)
 
 HERE = "here"
 """The name of the target of jobs that name none."""
+
+OF_ACCOUNT = "--"
+"""Stands between a target and an account there. No target has it in its name, so no job can name an account."""
 
 _APP, _WORKER = "call.", "worker."
 BOUND = frozenset(Lane(kind.value) for kind in SITE_BOUND)
@@ -43,10 +48,25 @@ def of_job(target: str | None) -> Lane:
     return Lane(Kind.JOB.value if target in (None, HERE) else f"{Kind.JOB}.{target}")
 
 
+def with_account(target: str, account: str) -> str:
+    """Return the name under which the jobs of an account at a target are served; without one, that of the target."""
+    return f"{target}{OF_ACCOUNT}{account}" if account else target
+
+
+def is_target_name(text: str) -> bool:
+    """Tell whether a text may name a target."""
+    return is_name(text) and OF_ACCOUNT not in text
+
+
 def target_of(lane: str) -> str | None:
     """Return the target whose jobs have this lane; None for every other lane."""
     kind, _, target = lane.partition(".")
-    return (target or HERE) if kind == Kind.JOB.value else None
+    return (target.partition(OF_ACCOUNT)[0] or HERE) if kind == Kind.JOB.value else None
+
+
+def targets_of(lanes: Iterable[str]) -> list[str]:
+    """Return the targets whose jobs have these lanes."""
+    return [target for lane in lanes if (target := target_of(lane)) is not None]
 
 
 def of_worker(name: str) -> Lane:

@@ -11,6 +11,7 @@ from batch_systems import shared_slurm
 from ssh_servers import shared_sshd
 from terminal import Terminal, until_ready
 from waiting import until_now
+from warrener import Client, InvalidWorkflow
 
 COUNT = """\
 workflow: count
@@ -177,3 +178,20 @@ def test_users_name_what_admins_have_described_of_a_cluster(tmp_path: Path) -> N
         for says in ("it takes the partition large", "each line succeeds", "sim is there", "sim/2 cannot be loaded"):
             assert says in checked.stdout
         assert "these settings lead to the target hpc" in terminal.types("targets", "check", "other").stderr
+
+
+def test_the_worker_of_an_account_runs_the_jobs_of_its_owner_alone(tmp_path: Path) -> None:
+    terminal = Terminal.at(tmp_path)
+    terminal.environment.update(WARRENER_TARGET="hpc", WARRENER_ACCOUNT="ada42")
+    hpc = {"account": "per owner", "trust_owners": True, "accounts": {"ada": "ada42", "bob": "chem"}}
+    workflow = {"workflow": "own", "tasks": {"t": {"job": {"argv": ["true"], "target": "hpc"}}}}
+    workflow["tasks"]["items"] = {**workflow["tasks"]["t"], "for_each": [1, 2]}
+    with terminal.beside_up(), Client(f"unix:{tmp_path}/state/gateway.sock") as client:
+        client.apply_targets({"targets": {"hpc": hpc}}, after=0)
+        with pytest.raises(InvalidWorkflow, match="has no account on hpc"):
+            client.submit(workflow, owner="eve")
+        waiting = client.submit(workflow, owner="bob")
+        client.submit(workflow, owner="ada").result(timeout=60)
+        assert "WARRENER_TARGET=hpc WARRENER_ACCOUNT=chem" in terminal.gets("why", f"{waiting.id}/t")
+        client.pause_target("hpc")
+        until_now(lambda: any(worker.state == "drained" for worker in client.workers()))

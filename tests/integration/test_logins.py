@@ -96,3 +96,9 @@ async def test_a_host_that_keeps_cutting_us_off_gets_no_flood_of_logins(ssh: Pat
         await hosts.close()
     with pytest.raises(Unavailable, match="ends our connections again and again"):
         await hosts.connection(host)
+
+
+async def test_the_worker_of_an_account_logs_in_as_no_other_user(ssh: Path) -> None:
+    async with JobsPlace(behind_ssh(ssh.parent, target="hpc", account="no-such-user")) as place:
+        with pytest.raises(Unavailable, match="refuses our login as no-such-user"):
+            await log_in(place)

@@ -8,8 +8,10 @@ import shlex
 from datetime import timedelta
 from typing import Literal
 
-from pydantic import Field, field_validator
+from pydantic import Field, ValidationInfo, field_validator
 
+from warrener.ids import is_name
+from warrener.lanes import HERE, with_account
 from warrener.rules.retries import PositiveDuration
 from warrener.settings.common import CommonSettings
 from warrener.settings.texts import Listed, Name
@@ -29,6 +31,9 @@ class WorkerSettings(CommonSettings):
     target: Name = ""
     """The name of the target that this worker of jobs has: it takes the jobs that name it (`target: hpc`), and no
     others. Default: those that name none."""
+    account: Name = ""
+    """The account that this worker has at a target whose owners have accounts of their own. It takes the jobs of that
+    account alone, and logs in as that user unless `WARRENER_JOBS_AT` names another."""
     jobs_at: str = ""
     """Where the jobs of this worker run, if not on its host: `ssh://hpc.example.org/scratch/warrener`, a host and a
     folder there; `ssh://ada@hpc.example.org:2222/…` with a user and a port."""
@@ -67,6 +72,16 @@ class WorkerSettings(CommonSettings):
 
     Larger: less danger that the host runs out of memory; more slots stay empty.
     """
+
+    @field_validator("account")
+    @classmethod
+    def _is_at_a_target(cls, text: str, info: ValidationInfo) -> str:
+        target = info.data.get("target", "")
+        if text and (target in ("", HERE) or not is_name(with_account(target, text))):
+            raise ValueError(
+                "an account belongs to a target: set WARRENER_TARGET, and both as the targets file has them"
+            )
+        return text
 
     @field_validator("jobs_at")
     @classmethod

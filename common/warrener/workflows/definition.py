@@ -176,7 +176,7 @@ class Definition:
         filled = fill_params(self.params, params)
         known: dict[str, dict[str, Json]] = {"params": filled, "run": self._run_fields(run)}
         tasks, size = plan_tasks(self._tasks, known, run.priority, work or Effort())
-        return Plan(self.name, self.version, self.digest, filled, tasks, size)
+        return Plan(self.name, self.version, self.digest, filled, tasks, size, run.owner)
 
     def problems_of_every_run(self) -> list[Problem]:
         """Return the problems that `plan` would find in conditions and lists, whatever the parameters of the run."""

@@ -87,6 +87,7 @@ class Plan:
     tasks: tuple[TaskPlan, ...]
     size: int
     """How long the sections are together, as JSON."""
+    owner: str
 
     def renumbered(self, numbers: Mapping[str, int]) -> Plan:
         """Return the plan with the numbers that tasks have in their run, by name."""

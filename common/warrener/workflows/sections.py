@@ -23,8 +23,8 @@ from pydantic import (
     model_validator,
 )
 
-from warrener.ids import is_name
 from warrener.kinds import Kind
+from warrener.lanes import is_target_name
 from warrener.rules.retries import PositiveDuration
 from warrener.target import AFTER_S
 from warrener.values.json_text import Json
@@ -301,8 +301,8 @@ class CheckpointSection(Section):
 
 
 def _target_name(value: str) -> str:
-    if not is_name(value):
-        raise ValueError(f"{value[:80]!r} is no name of a target: 1 to 64 of a-z, 0-9 and -, without templates")
+    if not is_target_name(value):
+        raise ValueError(f"{value[:80]!r} is no name of a target: 1 to 64 of a-z, 0-9 and single -, without templates")
     return value
 
 

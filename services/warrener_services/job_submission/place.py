@@ -13,7 +13,7 @@ from warrener.closing import Closing
 from warrener.errors import InvalidSettings
 from warrener.files.site import Site
 from warrener.kinds import Kind
-from warrener.lanes import HERE
+from warrener.lanes import HERE, with_account
 from warrener.settings import Settings
 from warrener.ssh.hosts import SshHosts
 from warrener.target import KeepersPlace, Target
@@ -35,12 +35,12 @@ class JobsPlace(Closing):
 
     def __init__(self, settings: Settings) -> None:
         self.settings, there = settings, urlsplit(settings.jobs_at)
-        self.targets = () if settings.target in ("", HERE) else (settings.target,)
+        self.targets = () if settings.target in ("", HERE) else (with_account(settings.target, settings.account),)
         """The names under which the worker takes jobs."""
         self.worker = worker_name(settings, Kind.JOB, self.targets)
         self.site = Site(settings.site, Path(there.path)) if settings.jobs_at else site_of(settings)
         """The folders as the jobs see them."""
-        self._hosts = SshHosts(settings.ssh_folder, key=settings.ssh_key_file, user=there.username or "")
+        self._hosts = SshHosts(settings.ssh_folder, key=settings.ssh_key_file, user=there.username or settings.account)
 
     async def close(self) -> None:
         await self._hosts.close()

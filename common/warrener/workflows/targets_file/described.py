@@ -21,13 +21,13 @@ import json
 import re
 from collections.abc import Callable, Mapping
 from functools import cached_property, partial
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple
 
 from pydantic import AfterValidator, Field, model_validator
 
 from warrener.errors import InvalidWorkflow
 from warrener.ids import is_name
-from warrener.lanes import HERE
+from warrener.lanes import HERE, is_target_name
 from warrener.store import Transaction
 from warrener.values.json_text import Json, compact
 from warrener.values.problems import Path, Problem, dotted, in_order, not_json, printable, sentences, show
@@ -42,12 +42,14 @@ _REACH = "belongs to the settings of the workers of this target (WARRENER_JOBS_A
 _LATER = "is not built yet; remove it, as this version could only ignore it"
 _ELSEWHERE = {
     **dict.fromkeys(("reach", "ssh", "queue", "root", "python", "at_once", "asks_per_minute", "host_keys"), _REACH),
-    **dict.fromkeys(("containers", "image", "conda", "account", "kubernetes", "orphan_after", "modules"), _LATER),
+    **dict.fromkeys(("containers", "image", "conda", "kubernetes", "orphan_after", "modules"), _LATER),
 }
 """Words that this file does not have, and what to do instead."""
 _PROGRAM = NameRule(re.compile(PROGRAM_NAME.strip("^$")), "a program's name has 1 to 64 letters, digits, ., _, + and -")
 _MODULE = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.+-]*(/[A-Za-z0-9_][A-Za-z0-9_.+-]*)*")
 _LONGEST_LINE = 500
+_LONGEST_ACCOUNT, _LONGEST_WITH_ACCOUNTS = 32, 20
+"""The names of an account and of its target stand together in that of their worker."""
 
 
 def _line(value: str) -> str:
@@ -60,6 +62,12 @@ def _line(value: str) -> str:
 def _module(value: str) -> str:
     if len(value) > _LONGEST_LINE or not _MODULE.fullmatch(value):
         raise ValueError(f"{printable(value)!r} is no module such as gromacs/2024: letters, digits, ., _, +, - and /")
+    return value
+
+
+def _account(value: str) -> str:
+    if not is_name(value) or len(value) > _LONGEST_ACCOUNT:
+        raise ValueError(f"{printable(value)!r} is no name of an account: 1 to {_LONGEST_ACCOUNT} of a-z, 0-9 and -")
     return value
 
 
@@ -83,6 +91,24 @@ class TargetFields(Written):
     """The options of its batch system that a job may choose, with their values."""
     init: tuple[Line, ...] = Field(default=(), max_length=20)
     """Lines of shell that go before each command."""
+    account: Literal["service", "per owner"] = "service"
+    """Whether all jobs run under one account there, or each under that of its run's owner."""
+    accounts: dict[Line, Annotated[str, AfterValidator(_account)]] = Field(default={}, max_length=10_000)
+    """The account of each owner who has one."""
+    trust_owners: bool = Field(default=False, strict=True)
+
+    @model_validator(mode="after")
+    def _owners_are_trusted(self) -> TargetFields:
+        if self.account == "service" and self.accounts:
+            raise ValueError("`accounts` need `account: per owner`; without it, all jobs run under one account")
+        if self.account == "per owner" and not self.trust_owners:
+            raise ValueError(
+                "owners are only claimed, so whoever may submit could run jobs under any of its accounts;"
+                " if you trust all who may submit, add `trust_owners: true`"
+            )
+        if self.account == "per owner" and not self.accounts:
+            raise ValueError("`account: per owner` needs the account of each owner: accounts: {ada: ada42}")
+        return self
 
     @model_validator(mode="after")
     def _silence_is_bounded(self) -> TargetFields:
@@ -181,6 +207,10 @@ def read_described(value: Json, place: Callable[[Path], str] = dotted) -> Descri
         raise InvalidWorkflow(sentences(problems, place))
     found = check_fields(Described, _without_others(value, problems), (), problems)
     _check_names(_names(value, "targets"), _names(value, "programs"), problems)
+    for name, target in found.targets.items() if found is not None else ():
+        if target.accounts and (name == HERE or len(name) > _LONGEST_WITH_ACCOUNTS):
+            says = f"a target with accounts needs a name of its own, of at most {_LONGEST_WITH_ACCOUNTS} characters"
+            problems.append(Problem(("targets", name), says))
     if problems or found is None:
         raise InvalidWorkflow(sentences(in_order(problems, value), place))
     return found
@@ -188,8 +218,8 @@ def read_described(value: Json, place: Callable[[Path], str] = dotted) -> Descri
 
 def _check_names(targets: Mapping[str, Json], programs: Mapping[str, Json], problems: list[Problem]) -> None:
     for name in targets:
-        if not is_name(name):
-            says = f"{printable(name)!r} is no name of a target: 1 to 64 of a-z, 0-9 and -"
+        if not is_target_name(name):
+            says = f"{printable(name)!r} is no name of a target: 1 to 64 of a-z, 0-9 and single -"
             problems.append(Problem(("targets", name), says))
     for name, places in programs.items():
         check_name(name, _PROGRAM, ("programs", name), problems)

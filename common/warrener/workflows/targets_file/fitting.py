@@ -14,7 +14,7 @@ from pydantic import ValidationError
 
 from warrener.errors import InvalidWorkflow
 from warrener.kinds import Kind
-from warrener.lanes import HERE
+from warrener.lanes import HERE, lane_in, limits_in, line_of, of_job, target_of, with_account
 from warrener.rules.retries import duration_text
 from warrener.values.json_text import Json, compact
 from warrener.values.problems import ENOUGH, Path, Problem, printable, sentences
@@ -31,12 +31,15 @@ from warrener.workflows.terms import JobTerms, settled, too_much
 def fitted(plan: Plan, described: Described, *, late: bool = False) -> Plan:
     """Return a plan whose jobs have what their targets give them; raises InvalidWorkflow with all problems.
 
-    `late`: a job with templates that its target does not take fails when it begins, instead.
+    `late`: a job with templates that its target does not take fails when it begins, instead. Such jobs are in
+    their lanes already.
     """
     if not described and not any(task.kind is Kind.JOB and _names_any(task) for task in plan.tasks):
         return plan
     fitting = _Fitting(described, late)
     tasks = tuple(fitting.fit(task) if task.kind is Kind.JOB else task for task in plan.tasks)
+    if not late and any(target.accounts for target in described.targets.values()):
+        tasks = tuple(_under_account(task, plan.owner, described, fitting.problems) for task in tasks)
     size = plan.size + sum(len(task.text) - len(old.text) for task, old in zip(tasks, plan.tasks, strict=True))
     if size > MAX_PLAN_BYTES:
         says = f"with what their targets give them, the jobs of this run have more than {MAX_PLAN_BYTES:,} bytes"
@@ -65,6 +68,20 @@ def _wrong(definition: Definition, described: Described) -> Iterator[Problem]:
             problems: list[Problem] = []
             _terms(task, described, problems)
             yield from problems
+
+
+def _under_account(task: TaskPlan, owner: str, described: Described, problems: list[Problem]) -> TaskPlan:
+    """Put a job into the lane of its owner's account, if its target has accounts."""
+    name = target_of(lane_in(task.lane)) or ""
+    target = described.targets.get(name)
+    if target is None or not target.accounts:
+        return task
+    if owner in target.accounts:
+        return replace(task, lane=line_of(of_job(with_account(name, target.accounts[owner])), limits_in(task.lane)))
+    if len(problems) <= ENOUGH:
+        says = f"the owner '{printable(owner)}' has no account on {name}; an admin can add one to the targets file"
+        problems.append(Problem(("tasks", task.name, "job", "target"), says))
+    return task
 
 
 def _names_any(task: TaskPlan) -> bool:

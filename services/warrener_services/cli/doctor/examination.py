@@ -42,6 +42,7 @@ T = TypeVar("T")
 _LOOKS: Sequence[tuple[str, Look]] = (
     *host.LOOKS,  # things that others rest on come first
     (jobs.ABOUT, jobs.look),
+    ("accounts", jobs.look_at_accounts),
     ("site's use", leftovers.look),
     ("broker", broker.look),
     ("store", store.look),

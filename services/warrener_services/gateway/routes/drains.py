@@ -10,7 +10,7 @@ from fastapi import APIRouter, Path
 from warrener.client.views.fleet import DrainAsked, DrainView
 from warrener.errors import NotFound
 from warrener.kinds import Kind
-from warrener.lanes import HERE
+from warrener.lanes import HERE, of_kind, targets_of
 from warrener.store.restraints import Drain
 from warrener.values.problems import meant, printable
 from warrener_services.gateway.gateway import Gateway
@@ -62,7 +62,7 @@ async def undrain(what: What, name: TheName, gateway: TheGateway) -> DrainView:
 async def _known(gateway: Gateway, what: What) -> list[str]:
     workers = gateway.roll.call(gateway.clock.now())
     if what == "target":
-        heard = {app for worker in workers if worker.kind == Kind.JOB for app in worker.apps}
+        heard = {name for worker in workers for name in targets_of(of_kind(Kind(worker.kind), worker.apps))}
         return sorted({HERE, *heard, *(await gateway.described()).targets})
     return sorted({worker.name if what == "worker" else worker.host for worker in workers})
 

@@ -10,7 +10,7 @@ from datetime import datetime, timedelta
 
 from warrener.client.views.fleet import LimitView, WorkerView
 from warrener.kinds import PROGRAMS, Kind
-from warrener.lanes import BOUND, target_of
+from warrener.lanes import BOUND, OF_ACCOUNT, target_of
 from warrener.messages.heartbeats import MISSED_AFTER
 from warrener.rules.ordering import NEVER
 from warrener.runs import RunState, site_name
@@ -190,7 +190,7 @@ def _serves(worker: WorkerView, lane: str) -> bool:
 def _lane(task: TaskRow) -> str:
     _, _, app = task.lane.partition(".")
     if app and task.kind == Kind.JOB:
-        return f"target {app}"
+        return f"target {app.replace(OF_ACCOUNT, ' with the account ', 1)}"
     return f"app {app}" if app else f"kind {task.kind}"
 
 
@@ -210,7 +210,8 @@ def _stands(worker: WorkerView) -> str:
 def _start(task: TaskRow) -> str:
     _, _, app = task.lane.partition(".")
     if app and task.kind == Kind.JOB:
-        return f"start `warrener serve {PROGRAMS[task.kind]}`, or `warrener up`, with WARRENER_TARGET={app}"
+        settings = f"WARRENER_TARGET={app.replace(OF_ACCOUNT, ' WARRENER_ACCOUNT=', 1)}"
+        return f"start `warrener serve {PROGRAMS[task.kind]}`, or `warrener up`, with {settings}"
     if app:
         return f"start the program that has `Worker({app!r})`, or `warrener up --app` with its module"
     return f"start one with `warrener serve {PROGRAMS[task.kind]}`"

@@ -7,7 +7,7 @@ from datetime import datetime
 
 from warrener.client.views.fleet import DrainView, WorkerView
 from warrener.kinds import Kind
-from warrener.lanes import HERE
+from warrener.lanes import of_kind, targets_of
 from warrener.rules.fleet.penalties import QUARANTINE_FROM, Penalty, slots_left
 from warrener.store import Transaction
 from warrener.store.restraints import Drain
@@ -33,7 +33,8 @@ def _judged(
 ) -> WorkerView:
     drain = drains.get(("worker", worker.name)) or drains.get(("host", worker.host))
     if drain is None and worker.kind == Kind.JOB:
-        drain = next((drains[one] for app in worker.apps or [HERE] if (one := ("target", app)) in drains), None)
+        targets = targets_of(of_kind(Kind.JOB, worker.apps))
+        drain = next((drains[one] for name in targets if (one := ("target", name)) in drains), None)
     if drain is not None:
         ended = worker.limit == 0 and not worker.attempts
         state = ("drained" if ended else "draining") if worker.state in ("up", "draining") else worker.state

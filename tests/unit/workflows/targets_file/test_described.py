@@ -83,7 +83,7 @@ def test_a_line_is_one_line(line):
     assert hpc(init=[line])[0].startswith("targets.hpc.init[0]: ")
 
 
-@pytest.mark.parametrize("word", ["containers", "image", "conda", "account"])
+@pytest.mark.parametrize("word", ["containers", "image", "conda"])
 def test_words_that_come_later_are_refused_by_name(word):
     (says,) = hpc(**{word: "per owner"})
     assert says == f"targets.hpc.{word}: '{word}' is not built yet; remove it, as this version could only ignore it"

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import Final
 
+from warrener.settings import Settings
 from warrener.target import Words
 from warrener.targets.remote.survey import HostFacts
 from warrener.values.sizes import size_text
@@ -51,6 +52,20 @@ def judge_keeper(name: str, words: Words) -> Finding:
         return well(about, f"worker {name} on {said.host} looks after the jobs")
     silent = f"nobody has looked after the jobs of {name} for {span(words.silent_s)}; they go on"
     return warning(about, silent, f"start a worker {name}, on {said.host} or another host")
+
+
+def judge_accounts(described: Described, settings: Settings) -> Iterator[Finding]:
+    """Say for each target whose accounts its jobs have, and whether a worker with these settings gets any."""
+    about = "accounts"
+    for name, target in described.targets.items():
+        if target.accounts:
+            says = f"jobs on {name} run under their owners' accounts, and owners are only claimed"
+            yield warning(about, says, "give the gateway's token, and rights to submit by AMQP, to admins only")
+        else:
+            yield well(about, f"all jobs on {name} run under one account, and can read one another's files")
+        if name == settings.target and settings.account not in (target.accounts.values() or ("",)):
+            mend = "set WARRENER_ACCOUNT to one of its `accounts`" if target.accounts else "unset WARRENER_ACCOUNT"
+            yield fault(about, f"a worker with these settings gets no job of {name}", mend)
 
 
 async def try_programs(visit: Visit, name: str, target: TargetFields, described: Described) -> AsyncIterator[Finding]:

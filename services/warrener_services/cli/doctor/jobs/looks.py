@@ -18,7 +18,7 @@ from warrener_services.cli.doctor.findings import Condition, Finding, fault, unu
 from warrener_services.cli.screen import say_aside
 from warrener_services.job_submission.place import JobsPlace
 
-from .host import judge_host, judge_keeper, try_programs
+from .host import judge_accounts, judge_host, judge_keeper, try_programs
 from .one_job import COMMAND, try_job
 from .slurm import ask_slurm, try_options
 from .visit import SURVEY, Visit
@@ -34,6 +34,14 @@ async def look(settings: Settings) -> list[Finding]:
     if not settings.jobs_at and not settings.batch_system:
         return [unused(ABOUT, "it is that of their worker, without a batch system")]
     return [finding async for finding in _visited(settings, None)]
+
+
+async def look_at_accounts(settings: Settings) -> list[Finding]:
+    """Say under whose accounts jobs run."""
+    try:
+        return list(judge_accounts(await _described(settings), settings))
+    except WarrenerError:
+        return []  # that is a finding about the gateway
 
 
 def check(settings: Settings, *, job_within_s: float | None) -> AsyncIterator[Finding]:
@@ -90,6 +98,8 @@ async def _tried(visit: Visit, *, job_within_s: float | None) -> AsyncIterator[F
     if (target := described.target(name)) is None:
         yield fault("targets file", f"it has no target {name}, so no job can name it", "add it, and apply the file")
         target = TargetFields()
+    for finding in judge_accounts(Described(targets={name: target}) if described else NOTHING, settings):
+        yield finding
     time_s = target.defaults.time.total_seconds() if target.defaults.time else None
     usual = Job(COMMAND, place.site.root, timeout_s=time_s, resources=target.defaults.resources())
     if settings.batch_system:

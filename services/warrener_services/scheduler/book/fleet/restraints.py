@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from datetime import datetime
 
-from warrener.lanes import Lane, target_of
+from warrener.lanes import Lane, targets_of
 from warrener.messages.orders import Limit
 from warrener.rules.fleet.penalties import Penalty, slots_left
 from warrener.store.restraints import Drain
@@ -34,7 +34,7 @@ class KnownRestraints:
         """Return the drain of a worker, of its host, or of the target whose lane it has."""
         if not self.drains:
             return None
-        targets = [("target", target) for lane in lanes if (target := target_of(lane)) is not None]
+        targets = [("target", target) for target in targets_of(lanes)]
         names = (("worker", name), ("host", host), *targets)
         return next((self.drains[one] for one in names if one in self.drains), None)
 
