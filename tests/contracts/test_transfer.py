@@ -17,6 +17,7 @@ from ssh_servers import shared_sshd
 from warrener.errors import Cause, TaskFailed
 from warrener.files.site import Site
 from warrener.ids import RunId
+from warrener.ssh.hosts import SshHosts
 from warrener.transfer import Folders, Source, Transfer
 from warrener.transfers import open_transfers
 from warrener.transfers.local import RunFiles
@@ -75,7 +76,7 @@ def sftp(folder: Path) -> Iterator[Server]:
     host = f"127.0.0.1:{server.port}"
     yield Server(
         lambda name: f"sftp://{host}{root}/{name}", lambda name, data: (root / name).write_bytes(data),
-        {"sftp": [f"{host}{root}"], "ssh_folder": server.client},
+        {"sftp": [f"{host}{root}"], "ssh": SshHosts(server.client)},
     )  # fmt: skip
 
 

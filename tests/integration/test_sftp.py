@@ -21,6 +21,7 @@ from waiting import until
 from warrener.errors import Cause, TaskFailed
 from warrener.files.site import Site
 from warrener.ids import RunId
+from warrener.ssh.hosts import SshHosts
 from warrener.transfers import open_transfers
 from warrener.transfers.sftp.transfer import SftpTransfer
 
@@ -41,7 +42,7 @@ class Place:
         self.run.mkdir(parents=True, exist_ok=True)
         (self.run / "b").write_text("here")
         roots = [f"{self.host}{self.archive}", f"ro:{self.host}{folder}/old"]
-        transfer = open_transfers(site, sftp=roots, ssh_folder=client or server.client)["sftp"]
+        transfer = open_transfers(site, sftp=roots, ssh=SshHosts(client or server.client))["sftp"]
         assert isinstance(transfer, SftpTransfer)
         self.transfer = transfer
 

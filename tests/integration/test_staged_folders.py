@@ -25,6 +25,7 @@ from warrener.ids import BootId, RunId
 from warrener.kinds import Kind
 from warrener.messages.orders import Order
 from warrener.performer import Assignment
+from warrener.ssh.hosts import SshHosts
 from warrener.transfer import Source, Transfer
 from warrener.transfers import open_transfers
 from warrener.transfers.arrival import Arrival
@@ -78,7 +79,7 @@ class World:
                     *(f"{host}{folder}/{name}" for name, host in hosts.items()),
                     *(f"{host}{small}" for host in hosts.values() if small),
                 ],
-                ssh_folder=client,
+                ssh=SshHosts(client),
             )
         )
         self.printed: list[str] = []

@@ -13,6 +13,7 @@ from typing import Any, Final
 from trials.servers.sshd import SshServer
 from warrener.files.site import Site
 from warrener.ids import RunId
+from warrener.ssh.hosts import SshHosts
 from warrener.transfer import Folders, unseen
 from warrener.transfers import open_transfers
 from warrener.transfers.folders import bring_folder
@@ -46,7 +47,7 @@ async def _measured(folder: Path, server: SshServer, files: int) -> dict[str, An
     for number in range(files):
         (there / "small" / f"{number:06}").write_bytes(piece[:_SMALL_BYTES])
     url, ours = f"sftp://{host}{there}", RunFiles(site.runs, run)
-    async with open_transfers(site, sftp=[f"{host}{there}"], ssh_folder=server.client)["sftp"] as sftp:
+    async with open_transfers(site, sftp=[f"{host}{there}"], ssh=SshHosts(server.client))["sftp"] as sftp:
         assert isinstance(sftp, Folders)
         get = await _timed(lambda: sftp.fetch(f"{url}/large", run / "large", sha256=None))
         put = await _timed(lambda: sftp.deliver(run / "large", f"{url}/back"))

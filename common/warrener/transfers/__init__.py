@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from warrener.files.site import Site
+from warrener.ssh.hosts import SshHosts
 from warrener.transfer import Transfer
 
 
@@ -16,13 +17,13 @@ def open_transfers(
     closed: Sequence[Path] = (),
     hosts: Sequence[str] = (),
     sftp: Sequence[str] = (),
-    ssh_folder: Path = Path("/nonexistent"),
+    ssh: SshHosts | None = None,
 ) -> Mapping[str, Transfer]:
     """Return every transfer of this worker by scheme.
 
     `roots` is WARRENER_STAGE_ROOTS, `closed` are folders that no root opens, `hosts` is WARRENER_STAGE_HOSTS, `sftp` is
-    WARRENER_STAGE_SFTP, and `ssh_folder` has the SSH files of this worker. Raises InvalidSettings for a root that
-    cannot be opened.
+    WARRENER_STAGE_SFTP, and `ssh` has the connections of this worker, which end with its transfers. Raises
+    InvalidSettings for a root that cannot be opened.
     """
     # Loaded only here: the workers of jobs use this package, too, and start sooner without the clients of the network.
     from warrener.transfers.file import FileTransfer
@@ -30,9 +31,10 @@ def open_transfers(
     from warrener.transfers.roots import Roots
     from warrener.transfers.sftp.transfer import SftpTransfer
 
+    ssh = ssh or SshHosts(Path("/nonexistent"))
     transfers: tuple[Transfer, ...] = (
         FileTransfer(site, Roots.opened(roots, closed)),
         HttpTransfer(site, hosts),
-        SftpTransfer(site, sftp, ssh_folder),
+        SftpTransfer(site, sftp, ssh),
     )  # fmt: skip
     return {scheme: transfer for transfer in transfers for scheme in transfer.schemes}

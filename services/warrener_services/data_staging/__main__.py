@@ -7,6 +7,7 @@ import sys
 from warrener.broker import Broker
 from warrener.runtime.serve import serve_program
 from warrener.settings import Settings
+from warrener.ssh.hosts import SshHosts
 from warrener.transfers import open_transfers
 from warrener.transfers.inputs import KeptInputs
 from warrener.worker.program import run_worker, site_of
@@ -22,7 +23,7 @@ async def run(settings: Settings, broker: Broker | None = None, several: Several
     )  # fmt: skip
     transfers = open_transfers(
         site_of(settings), roots=settings.stage_roots, closed=closed, hosts=settings.stage_hosts,
-        sftp=settings.stage_sftp, ssh_folder=settings.ssh_folder,
+        sftp=settings.stage_sftp, ssh=SshHosts(settings.ssh_folder),
     )  # fmt: skip
     try:
         kept = None if settings.keep_inputs is None else KeptInputs(site_of(settings), settings.keep_inputs)

@@ -47,15 +47,15 @@ _KINDS: Final[Mapping[int, Kind]] = {0: "file", stat.S_IFREG: "file", stat.S_IFD
 
 
 class SftpTransfer(Closing):
-    """Copies from and to SSH hosts, and between them. `ssh_folder` has the worker's SSH files."""
+    """Copies from and to SSH hosts, and between them."""
 
     schemes: tuple[str, ...] = ("sftp",)
     is_far: bool = True
 
-    def __init__(self, site: Site, roots: Sequence[str], ssh_folder: Path) -> None:
+    def __init__(self, site: Site, roots: Sequence[str], hosts: SshHosts) -> None:
         self._runs = site.root / "runs"
         self._roots = [SftpRoot.read(root) for root in roots]
-        self._hosts = SshHosts(ssh_folder)
+        self._hosts = hosts
         self._tops: dict[SftpRoot, str] = {}
         """Where the folders of the settings really are."""
         self._made: set[tuple[str, str]] = set()
