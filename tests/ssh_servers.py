@@ -5,7 +5,8 @@ from __future__ import annotations
 import atexit
 import sys
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 from random import Random
@@ -25,11 +26,40 @@ _opened: list[SshHosts] = []
 @cache
 def shared_sshd() -> SshServer:
     """Start a server that ends with this process."""
+    return _started(SshServer(_new_folder()))
+
+
+@cache
+def noisy_sshd(name: str, *, with_sftp: bool = True) -> SshServer:
+    """Start a server whose account is at home in the server's folder, and whose bash greets before each command."""
+    folder = _new_folder()
+    (folder / "bin").mkdir()
+    (folder / ".bashrc").write_text(f"echo Welcome to {name}" if with_sftp else "printf 'Welcome\\n\\377 no break'")
+    variables = f"HOME={folder} TMPDIR={folder} PATH={folder}/bin:/usr/bin:/bin"
+    return _started(SshServer(folder, with_sftp=with_sftp, SetEnv=variables))
+
+
+@contextmanager
+def replaced(server: SshServer, program: str, script: str) -> Iterator[None]:
+    """Let a noisy server run a script in the place of a program."""
+    file = server.folder / "bin" / program
+    file.write_text(f"#!/bin/sh\nPATH=/usr/bin:/bin\n{script}\n")
+    file.chmod(0o755)
+    try:
+        yield
+    finally:
+        file.unlink()
+
+
+def _new_folder() -> Path:
     if not Path("/usr/sbin/sshd").exists():
         pytest.skip("an SSH server is not there; as root, run: scripts/setup cluster")
     folder = Path(tempfile.mkdtemp(prefix="warrener-sshd-"))
     folder.chmod(0o755)
-    server = SshServer(folder)
+    return folder
+
+
+def _started(server: SshServer) -> SshServer:
     atexit.register(server.stop)
     server.start()
     return server

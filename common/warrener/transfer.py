@@ -95,6 +95,15 @@ class Sources(Protocol):
 
 
 @runtime_checkable
+class Destinations(Protocol):
+    """Single files that can be written."""
+
+    async def store(self, source: Source, place: str) -> Transferred:
+        """Bring an open file to a place."""
+        ...
+
+
+@runtime_checkable
 class Folders(Sources, Protocol):
     """Files and folders that can be read and written.
 

@@ -13,7 +13,8 @@ from typing import Any
 import pytest
 
 from mailserver import Authority
-from ssh_servers import shared_sshd
+from ssh_servers import noisy_sshd, shared_sshd
+from trials.servers.sshd import SshServer
 from warrener.errors import Cause, TaskFailed
 from warrener.files.site import Site
 from warrener.ids import RunId
@@ -71,16 +72,24 @@ def pages_of(web: WebServer, scheme: str) -> Server:
 
 @contextmanager
 def sftp(folder: Path) -> Iterator[Server]:
-    root, server = folder / "there", shared_sshd()
+    yield folder_on(shared_sshd(), folder / "there", "sftp")
+
+
+@contextmanager
+def scp(folder: Path) -> Iterator[Server]:
+    yield folder_on(noisy_sshd("old", with_sftp=False), folder / "there", "scp")
+
+
+def folder_on(server: SshServer, root: Path, scheme: str) -> Server:
     root.mkdir()
     host = f"127.0.0.1:{server.port}"
-    yield Server(
-        lambda name: f"sftp://{host}{root}/{name}", lambda name, data: (root / name).write_bytes(data),
+    return Server(
+        lambda name: f"{scheme}://{host}{root}/{name}", lambda name, data: (root / name).write_bytes(data),
         {"sftp": [f"{host}{root}"], "ssh": SshHosts(server.client)},
     )  # fmt: skip
 
 
-SERVERS = {"file": files, "http": http, "https": https, "sftp": sftp}
+SERVERS = {"file": files, "http": http, "https": https, "sftp": sftp, "scp": scp}
 """A new scheme has its server here."""
 
 

@@ -17,9 +17,10 @@ _PACKAGES = "openssh-server"
 class SshServer:
     """A server to which the present user can log in. `client` has `known_hosts`, `config` and a key."""
 
-    def __init__(self, folder: Path, **more: str) -> None:
+    def __init__(self, folder: Path, *, with_sftp: bool = True, **more: str) -> None:
         """`more`: further lines of sshd_config."""
         self.folder, self.client, self.port = folder, folder / "client", free_port()
+        more = {"Subsystem": "sftp internal-sftp", **more} if with_sftp else more
         self._more = "".join(f"{name} {value}\n" for name, value in more.items())
         self._server: Process | None = None
 
@@ -59,7 +60,7 @@ class SshServer:
         (self.folder / "sshd_config").write_text(
             f"ListenAddress {HOST}\nPort {self.port}\nHostKey {self.folder}/host_key\nPidFile none\nUsePAM no\n"
             f"StrictModes no\nPermitRootLogin yes\nPasswordAuthentication no\n"
-            f"AuthorizedKeysFile {self.folder}/authorized_keys\nSubsystem sftp internal-sftp\n{self._more}"
+            f"AuthorizedKeysFile {self.folder}/authorized_keys\n{self._more}"
         )
         if os.geteuid() == 0:
             Path("/run/sshd").mkdir(mode=0o755, exist_ok=True)  # sshd refuses to begin without it

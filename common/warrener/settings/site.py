@@ -43,7 +43,7 @@ class SiteSettings(CommonSettings):
     stage_hosts: Listed = ()
     """Hosts (`host` or `host:port`), separated by commas, with private addresses that staging may fetch from."""
     stage_sftp: Listed = ()
-    """Folders on SSH hosts, separated by commas, that `sftp:` sources and destinations may lie in:
+    """Folders on SSH hosts, separated by commas, that `sftp:` and `scp:` sources and destinations may lie in:
     `data.example.org/archive`, or `ro:data.example.org/archive` for one that is only read. Default: none."""
     ssh: OptionalPath = None
     """The folder of this worker's SSH files, as OpenSSH writes them: `known_hosts`, `id_ed25519` or other keys, and

@@ -29,6 +29,7 @@ def open_transfers(
     from warrener.transfers.file import FileTransfer
     from warrener.transfers.http import HttpTransfer
     from warrener.transfers.roots import Roots
+    from warrener.transfers.scp import ScpTransfer
     from warrener.transfers.sftp.transfer import SftpTransfer
 
     ssh = ssh or SshHosts(Path("/nonexistent"))
@@ -36,5 +37,6 @@ def open_transfers(
         FileTransfer(site, Roots.opened(roots, closed)),
         HttpTransfer(site, hosts),
         SftpTransfer(site, sftp, ssh),
+        ScpTransfer(site, sftp, ssh),
     )  # fmt: skip
     return {scheme: transfer for transfer in transfers for scheme in transfer.schemes}

@@ -53,7 +53,7 @@ _MOST_PATTERNS = 20
 """How many inputs, or outputs, of a job may have a `*`: its worker compares each with all names of a folder."""
 _DEEPEST = 100
 
-SCHEMES = {"file": True, "http": False, "https": False, "sftp": True}
+SCHEMES = {"file": True, "http": False, "https": False, "sftp": True, "scp": True}
 """The schemes of URLs that `stage` knows, each with whether it can also be a destination."""
 
 _REQUIREMENT = re.compile(
@@ -204,6 +204,8 @@ class StageItem(Section):
         """Raise ValueError unless `from` names many files, and can."""
         if self.source.startswith(("http:", "https:")) or not (self.source.endswith("/") or "*" in self.source):
             raise ValueError(f"{self.to[:80]!r} names a folder: add the name of the file")
+        if self.source.startswith("scp:") or self.to.startswith("scp:"):
+            raise ValueError("scp: stages single files; name each file, or use sftp: for a folder")
         if self.sha256:
             raise ValueError("sha256 is that of one file; leave it out for a folder")
 
@@ -211,7 +213,7 @@ class StageItem(Section):
 def _check_url(place: str, *, is_source: bool) -> None:
     scheme = place.partition(":")[0]
     if scheme not in SCHEMES:
-        use = "; use sftp:, which the same servers speak" if scheme in ("scp", "ssh", "rsync") else ""
+        use = "; use sftp:, which the same servers speak" if scheme in ("ssh", "rsync") else ""
         raise ValueError(f"files are staged by {', '.join(f'{known}:' for known in SCHEMES)}, not {scheme[:40]}:{use}")
     if not is_source and not SCHEMES[scheme]:
         writing = " or ".join(f"{known}:" for known, writes in SCHEMES.items() if writes)

@@ -13,7 +13,7 @@ from pathlib import Path
 from warrener.errors import Cause, TaskFailed
 from warrener.kinds import MAX_OUTPUT_BYTES, Kind
 from warrener.performer import Assignment
-from warrener.transfer import Folders, Transfer, Transferred
+from warrener.transfer import Destinations, Folders, Transfer, Transferred
 from warrener.transfers.folders import bring_folder
 from warrener.transfers.inputs import KeptInputs
 from warrener.transfers.local import RunFiles
@@ -83,7 +83,7 @@ class StagePerformer:
         elif has_scheme(item.source):
             async with self._transfer(item.source).opened(item.source) as source:
                 known = replace(source, sha256=item.sha256)
-                there = await self._folders(item.to, run).store(progress.of_file(known), item.to)
+                there = await self._destinations(item.to).store(progress.of_file(known), item.to)
         else:
             there = await self._transfer(item.to).deliver(run.folder / item.source, item.to, along=progress.of_file)
         return [there]
@@ -102,11 +102,17 @@ class StagePerformer:
             raise TaskFailed(Cause.REFUSED, f"this worker knows {known}, not {scheme}:")
         return transfer
 
+    def _destinations(self, url: str) -> Destinations:
+        side = self._transfer(url)
+        if not isinstance(side, Destinations):
+            raise TaskFailed(Cause.REFUSED, f"cannot stage to {_shown(url)}: its scheme only fetches")
+        return side
+
     def _folders(self, place: str, run: RunFiles) -> Folders:
         """Return the side of a transfer that a place belongs to."""
         side = self._transfer(place) if has_scheme(place) else run
         if not isinstance(side, Folders):
-            raise TaskFailed(Cause.REFUSED, f"cannot stage {_shown(place)}: its scheme only fetches single files")
+            raise TaskFailed(Cause.REFUSED, f"cannot stage {_shown(place)}: its scheme only has single files")
         return side
 
 

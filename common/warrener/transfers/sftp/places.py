@@ -68,18 +68,19 @@ def is_below(path: str, folder: str) -> bool:
 
 
 def _place_of(url: str) -> SftpPlace:
+    scheme = url.partition(":")[0]
     try:
         parts = urlsplit(url)
         host, port = parts.hostname, parts.port
     except ValueError as error:
-        raise TaskFailed(Cause.REFUSED, f"{url[:200]!r} is not a URL; write it as sftp://host/path") from error
+        raise TaskFailed(Cause.REFUSED, f"{url[:200]!r} is not a URL; write it as {scheme}://host/path") from error
     path = unquote(parts.path)
     if not host or "\0" in path or ".." in path.split("/") or path.endswith("/"):
         raise TaskFailed(
-            Cause.REFUSED, f"{url[:200]!r} does not name a file; write it as sftp://host/path, without '..'"
+            Cause.REFUSED, f"{url[:200]!r} does not name a file; write it as {scheme}://host/path, without '..'"
         )
     if parts.username is not None or parts.query or parts.fragment:
         raise TaskFailed(
-            Cause.REFUSED, f"{host}: a sftp: URL has no user, no ? and no #; write such characters as %3F, %23"
+            Cause.REFUSED, f"{host}: a {scheme}: URL has no user, no ? and no #; write such characters as %3F, %23"
         )
     return SftpPlace(host, port, posixpath.normpath(path))

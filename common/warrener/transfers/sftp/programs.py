@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 
 from warrener.errors import Unavailable, in_short
+from warrener.ssh.dialogue import NOISE_BYTES, SUM_WITHIN_S
 from warrener.ssh.hosts import Host, SshHosts
 
 if TYPE_CHECKING:
@@ -24,26 +25,22 @@ log = structlog.get_logger(__name__)
 _LINE: Final = re.compile(rb"(\\?)([0-9a-f]{64}) [ *](.+)")
 _LONGEST_NAME: Final = 2
 """A character of a name has so many in the answer at most: backslashes are doubled."""
-_NOISE_BYTES: Final = 64 * 1024
-"""The start files of the account may print so much besides."""
 _SUM_BYTES: Final = 70
 _PIECE_BYTES: Final = 64 * 1024
-_PIECE_WITHIN_S: Final = 3_600.0
-"""How long the checksum of one file may take."""
 
 
 async def far_sums(hosts: SshHosts, host: Host, paths: Sequence[str]) -> Mapping[str, str]:
     """Return the SHA-256 of files by their whole paths, as the host tells them; missing files have none."""
     if not paths:
         return {}
-    most_bytes = _NOISE_BYTES + sum(_SUM_BYTES + _LONGEST_NAME * len(path.encode()) for path in paths)
+    most_bytes = NOISE_BYTES + sum(_SUM_BYTES + _LONGEST_NAME * len(path.encode()) for path in paths)
     _, answer = await _run(hosts, host, "xargs -0 sha256sum", paths, most_bytes)
     return _read(answer, {path.encode() for path in paths})
 
 
 async def far_sync(hosts: SshHosts, host: Host, folder: str) -> bool:
     """Let the host write to its disk all that waits for that; return whether it has."""
-    status, _ = await _run(hosts, host, "xargs -0 sync -f", [folder], _NOISE_BYTES)
+    status, _ = await _run(hosts, host, "xargs -0 sync -f", [folder], NOISE_BYTES)
     return status == 0
 
 
@@ -68,7 +65,7 @@ async def _printed(process: asyncssh.SSHClientProcess[bytes], most_bytes: int) -
     """Return what a program prints until its end, or up to a bound."""
     answer = bytearray()
     while len(answer) <= most_bytes:
-        async with asyncio.timeout(_PIECE_WITHIN_S):
+        async with asyncio.timeout(SUM_WITHIN_S):
             piece = await process.stdout.read(_PIECE_BYTES)
         if not piece:
             break
