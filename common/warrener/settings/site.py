@@ -45,6 +45,9 @@ class SiteSettings(CommonSettings):
     stage_sftp: Listed = ()
     """Folders on SSH hosts, separated by commas, that `sftp:` and `scp:` sources and destinations may lie in:
     `data.example.org/archive`, or `ro:data.example.org/archive` for one that is only read. Default: none."""
+    stage_direct: Listed = ()
+    """SSH hosts, separated by commas, that may fetch large files directly from one another. Each file adds a throw-away
+    key to `~/.ssh/authorized_keys` of its source; `host/path` names another file of keys. Default: none."""
     ssh: OptionalPath = None
     """The folder of this worker's SSH files, as OpenSSH writes them: `known_hosts`, `id_ed25519` or other keys, and
     `config` if users or ports differ. Default `<state>/ssh`."""

@@ -17,13 +17,14 @@ def open_transfers(
     closed: Sequence[Path] = (),
     hosts: Sequence[str] = (),
     sftp: Sequence[str] = (),
+    direct: Sequence[str] = (),
     ssh: SshHosts | None = None,
 ) -> Mapping[str, Transfer]:
     """Return every transfer of this worker by scheme.
 
     `roots` is WARRENER_STAGE_ROOTS, `closed` are folders that no root opens, `hosts` is WARRENER_STAGE_HOSTS, `sftp` is
-    WARRENER_STAGE_SFTP, and `ssh` has the connections of this worker, which end with its transfers. Raises
-    InvalidSettings for a root that cannot be opened.
+    WARRENER_STAGE_SFTP, `direct` is WARRENER_STAGE_DIRECT, and `ssh` has the connections of this worker, which end with
+    its transfers. Raises InvalidSettings for a root that cannot be opened.
     """
     # Loaded only here: the workers of jobs use this package, too, and start sooner without the clients of the network.
     from warrener.transfers.file import FileTransfer
@@ -36,7 +37,7 @@ def open_transfers(
     transfers: tuple[Transfer, ...] = (
         FileTransfer(site, Roots.opened(roots, closed)),
         HttpTransfer(site, hosts),
-        SftpTransfer(site, sftp, ssh),
+        SftpTransfer(site, sftp, ssh, direct),
         ScpTransfer(site, sftp, ssh),
     )  # fmt: skip
     return {scheme: transfer for transfer in transfers for scheme in transfer.schemes}

@@ -23,7 +23,7 @@ async def run(settings: Settings, broker: Broker | None = None, several: Several
     )  # fmt: skip
     transfers = open_transfers(
         site_of(settings), roots=settings.stage_roots, closed=closed, hosts=settings.stage_hosts,
-        sftp=settings.stage_sftp, ssh=SshHosts(settings.ssh_folder),
+        sftp=settings.stage_sftp, direct=settings.stage_direct, ssh=SshHosts(settings.ssh_folder),
     )  # fmt: skip
     try:
         kept = None if settings.keep_inputs is None else KeptInputs(site_of(settings), settings.keep_inputs)

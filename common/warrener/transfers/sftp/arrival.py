@@ -6,13 +6,19 @@ import hashlib
 from contextlib import suppress
 from typing import Final
 
+import structlog
+
 from warrener.errors import Cause, TaskFailed, Unavailable
 from warrener.files.threads import in_thread
 from warrener.ssh.hosts import Host, SshHosts
 from warrener.transfer import Source, Transferred
 from warrener.transfers.arrival import LASTING_BYTES, check
+from warrener.transfers.sftp.direct import DirectCopies
 from warrener.transfers.sftp.file import SftpFile
+from warrener.transfers.sftp.places import SftpPlace
 from warrener.transfers.sftp.programs import far_sums
+
+log = structlog.get_logger(__name__)
 
 _COPIED_BYTES: Final = 64 * 1024 * 1024
 """How much a host copies by itself at a time; meanwhile it does nothing else for us."""
@@ -31,8 +37,11 @@ class SftpArrival:
     `hidden`: its folder will be synced as a whole.
     """
 
-    def __init__(self, hosts: SshHosts, host: Host, source: Source, path: str, *, hidden: bool) -> None:
+    def __init__(
+        self, hosts: SshHosts, direct: DirectCopies, host: Host, source: Source, path: str, *, hidden: bool
+    ) -> None:
         self._hosts, self._host, self._source, self._path, self._is_hidden = hosts, host, source, path, hidden
+        self._direct = direct
 
     async def receive(self, place: str) -> Transferred:
         """Write all of it, and check its size; `place` is for people."""
@@ -40,7 +49,7 @@ class SftpArrival:
 
         source = self._source
         try:
-            size_bytes, digest = await self._copied_there() or await self._written()
+            size_bytes, digest = await self._copied_there() or await self._copied_directly() or await self._written()
             check(source, place, size_bytes, digest)
             await self._check_size(size_bytes, place)
         except BaseException as error:
@@ -111,6 +120,29 @@ class SftpArrival:
             for start in range(0, size_bytes, _COPIED_BYTES):
                 await session.remote_copy(old, new, start, min(_COPIED_BYTES, size_bytes - start), start)
         return size_bytes, known
+
+    async def _copied_directly(self) -> tuple[int, str] | None:
+        """Let the host fetch a large file from another one; None if it may not, or cannot."""
+        source, size_bytes = self._source, self._source.size_bytes or 0
+        if source.at is None or not lasts(source):
+            return None
+        old, new = SftpPlace(*source.at[0], source.at[1]), SftpPlace(*self._host, self._path)
+        if not self._direct.allows(old, new):
+            return None
+        if await self._start():
+            reason = "an earlier transfer has brought its beginning"
+        elif (known := await self._known()) is None:
+            reason = f"{old.host} tells no checksum"
+        else:
+            try:
+                await self._direct.copy(old, new, size_bytes, known)
+            except Unavailable as error:
+                reason = str(error)
+                await self._remove()
+            else:
+                return size_bytes, known
+        log.warning("a file goes through the worker", source=source.name, to=new.named, reason=reason)
+        return None
 
     async def _check_size(self, size_bytes: int, place: str) -> None:
         import asyncssh

@@ -30,6 +30,7 @@ from warrener.transfers.local import opened
 from warrener.transfers.manifests import FolderEntry, Kind, folder_of, listed
 from warrener.transfers.room import no_room
 from warrener.transfers.sftp.arrival import SftpArrival, lasts
+from warrener.transfers.sftp.direct import DirectCopies
 from warrener.transfers.sftp.file import SftpFile, cuts
 from warrener.transfers.sftp.places import SftpPlace, SftpRoot, find, is_below
 from warrener.transfers.sftp.programs import far_sums, far_sync
@@ -52,10 +53,10 @@ class SftpTransfer(Closing):
     schemes: tuple[str, ...] = ("sftp",)
     is_far: bool = True
 
-    def __init__(self, site: Site, roots: Sequence[str], hosts: SshHosts) -> None:
+    def __init__(self, site: Site, roots: Sequence[str], hosts: SshHosts, direct: Sequence[str] = ()) -> None:
         self._runs = site.root / "runs"
         self._roots = [SftpRoot.read(root) for root in roots]
-        self._hosts = hosts
+        self._hosts, self._direct = hosts, DirectCopies(hosts, direct)
         self._tops: dict[SftpRoot, str] = {}
         """Where the folders of the settings really are."""
         self._made: set[tuple[str, str]] = set()
@@ -106,7 +107,7 @@ class SftpTransfer(Closing):
             await self._make_folder(session, folder, root, place)
             await _ask_for_room(session, folder, source, place)
             part = f"{folder}/{_part_name(source, there.path)}"
-            arrived = await SftpArrival(self._hosts, there.on, source, part, hidden=False).receive(place)
+            arrived = await SftpArrival(self._hosts, self._direct, there.on, source, part, hidden=False).receive(place)
             await self._check(there, {part: arrived.sha256}, place)
             await (await self._hosts.sftp(there.on)).posix_rename(part, there.path)
             return arrived
@@ -117,7 +118,9 @@ class SftpTransfer(Closing):
             await self._make_folder(await self._hosts.sftp(there.on), made[1], root, place)
             self._made.add(made)
         try:
-            return await SftpArrival(self._hosts, there.on, source, there.path, hidden=True).receive(place)
+            return await SftpArrival(self._hosts, self._direct, there.on, source, there.path, hidden=True).receive(
+                place
+            )
         except BaseException:
             self._made.discard(made)  # it may be gone
             raise
