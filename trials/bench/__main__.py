@@ -17,6 +17,7 @@ from warrener.runtime.serve import loop_factory
 
 from .makespan import APP, makespans, read_replays
 from .measures import MEASURES, TIMED
+from .overlap import overlap
 from .places import place
 from .site import site
 from .soak import soak
@@ -31,6 +32,7 @@ MAKESPAN = "makespan"
 _MAKESPAN = "Replays of executions in WfFormat, against list scheduling without overhead; a line for each FILE."
 
 _FILES = 10_000
+_RUNS = 50
 
 _MOST_A_SECOND = 1000
 
@@ -54,7 +56,7 @@ def main() -> int:
         tempfile.TemporaryDirectory(prefix="warrener-bench-") as folder,
         asyncio.Runner(loop_factory=loop_factory()) as runner,  # the loop that the programs run on
     ):
-        special = {MAKESPAN: _makespans, SITE: _site, SOAK: _soak, transfer.__name__: _transfer}
+        special = {MAKESPAN: _makespans, SITE: _site, SOAK: _soak, transfer.__name__: _transfer, "overlap": _overlap}
         runner.run(special.get(options.name, _measure)(options, Path(folder)))
     return 0
 
@@ -99,8 +101,13 @@ async def _transfer(options: argparse.Namespace, folder: Path) -> None:
         _tell(options, await transfer(folder, options.tasks or _FILES))
 
 
+async def _overlap(options: argparse.Namespace, folder: Path) -> None:
+    async with asyncio.timeout(options.timeout):
+        _tell(options, await overlap(options.on, folder, options.tasks or _RUNS))
+
+
 def _options() -> argparse.Namespace:
-    documented = {**MEASURES, **TIMED, submit.__name__: submit, SITE: site, transfer.__name__: transfer}
+    documented = {**MEASURES, **TIMED, **{measure.__name__: measure for measure in (submit, site, transfer, overlap)}}
     lines = [f"  {name:<12} {(measure.__doc__ or '').splitlines()[0]}" for name, measure in documented.items()]
     lines += [f"  {MAKESPAN:<12} {_MAKESPAN}", f"  {SOAK:<12} {_SOAK}"]
     parser = argparse.ArgumentParser(
@@ -129,7 +136,7 @@ def _options() -> argparse.Namespace:
         type=int,
         default=0,
         help="how many at most (default 20,000; waiting and large 100,000; facebook 10,000; submit 3,000; jobs 1,000);"
-        " transfer: how many small files (default 10,000)",
+        " transfer: how many small files (default 10,000); overlap: how many runs (default 50)",
     )
     parser.add_argument(
         "--seconds", "--step-seconds", type=float, default=0,
@@ -144,6 +151,10 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--minutes", type=float, default=60, help="soak: for how long (default 60)")
     parser.add_argument("--rate", type=float, default=20, help="soak: how many runs a second (default 20)")
     parser.add_argument("--timeout", type=float, default=300, help="seconds until it is given up (default 300)")
+    return _checked(parser)
+
+
+def _checked(parser: argparse.ArgumentParser) -> argparse.Namespace:
     options = parser.parse_args()
     if (options.name == MAKESPAN) != bool(options.files):
         parser.error("makespan takes one FILE or more, and nothing else does")
