@@ -58,6 +58,11 @@ class Source:
     seeks: bool = True
     at: tuple[tuple[str, int | None], str] | None = None
 
+    @property
+    def mode_elsewhere(self) -> int:
+        """Its permissions on another host, where no umask of ours keeps other accounts from writing it."""
+        return self.mode & 0o755
+
 
 Along = Callable[[Source], Source]
 """Stands between a source and its destination, to see the bytes that pass."""

@@ -187,3 +187,19 @@ async def test_a_host_whose_disk_hangs_holds_no_transfer_for_ever(
     monkeypatch.undo()
     assert await place.fetched() == "there"
     os.kill(session, signal.SIGKILL)
+
+
+async def test_a_session_is_new_after_a_cut_whoever_has_connected_again() -> None:
+    hosts, host = SshHosts(shared_sshd().client), ("127.0.0.1", shared_sshd().port)
+    await hosts.sftp(host)
+    async with await hosts.connection(host):
+        pass
+    await hosts.connection(host)
+    assert await (await hosts.sftp(host)).isdir("/")
+    await hosts.close()
+
+
+async def test_other_accounts_cannot_write_a_delivered_file(place: Place) -> None:
+    (place.run / "b").chmod(0o666)  # as a file from the web has it
+    await place.transfer.deliver(place.run / "b", f"{place.url}/b")
+    assert (place.archive / "b").stat().st_mode & 0o777 == 0o644

@@ -95,9 +95,8 @@ class SshHosts:
     async def sftp(self, host: Host) -> asyncssh.SFTPClient:
         """Return the SFTP session with a host."""
         async with self._turns[host]:
-            known = self._connections.get(host)
             connection = await self._connection(host)
-            if connection is not known or host not in self._sessions:
+            if host not in self._sessions:
                 import asyncssh
 
                 try:
@@ -128,6 +127,7 @@ class SshHosts:
     async def _connection(self, host: Host) -> asyncssh.SSHClientConnection:
         known = self._connections.get(host)
         if known is None or known.is_closed():
+            self._sessions.pop(host, None)
             self._rest(host)
             known = self._connections[host] = await self._connect(host)
             self._pace(host)

@@ -104,8 +104,9 @@ class ScpTransfer(Closing):
             size_bytes, sha256 = await _written(source, there)
             check(source, place, size_bytes, sha256)
             await _compare(there, sha256)
-            mode = source.mode & 0o755  # others on that host may not write it
-            await there.tell(f"{mode:o}", "now" if source.changed_s is None else f"@{source.changed_s}")
+            await there.tell(
+                f"{source.mode_elsewhere:o}", "now" if source.changed_s is None else f"@{source.changed_s}"
+            )
             await there.answer("there")
             return Transferred(place, size_bytes, sha256)
 

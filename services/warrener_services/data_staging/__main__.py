@@ -21,9 +21,10 @@ async def run(settings: Settings, broker: Broker | None = None, several: Several
     closed = (
         settings.state, settings.site_folder, settings.keys_folder, settings.secrets_folder, settings.ssh_folder,
     )  # fmt: skip
+    ssh = SshHosts(settings.ssh_folder, key=settings.ssh_key_file)
     transfers = open_transfers(
         site_of(settings), roots=settings.stage_roots, closed=closed, hosts=settings.stage_hosts,
-        sftp=settings.stage_sftp, direct=settings.stage_direct, ssh=SshHosts(settings.ssh_folder),
+        sftp=settings.stage_sftp, direct=settings.stage_direct, ssh=ssh,
     )  # fmt: skip
     try:
         kept = None if settings.keep_inputs is None else KeptInputs(site_of(settings), settings.keep_inputs)

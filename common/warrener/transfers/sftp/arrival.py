@@ -148,7 +148,7 @@ class SftpArrival:
         import asyncssh
 
         session, changed_s = await self._hosts.sftp(self._host), self._source.changed_s
-        about = asyncssh.SFTPAttrs(permissions=self._source.mode, atime=changed_s, mtime=changed_s)
+        about = asyncssh.SFTPAttrs(permissions=self._source.mode_elsewhere, atime=changed_s, mtime=changed_s)
         await session.setstat(self._path, about)
         there_bytes = await session.getsize(self._path)
         if there_bytes != size_bytes:

@@ -118,9 +118,8 @@ class SftpTransfer(Closing):
             await self._make_folder(await self._hosts.sftp(there.on), made[1], root, place)
             self._made.add(made)
         try:
-            return await SftpArrival(self._hosts, self._direct, there.on, source, there.path, hidden=True).receive(
-                place
-            )
+            arrival = SftpArrival(self._hosts, self._direct, there.on, source, there.path, hidden=True)
+            return await arrival.receive(place)
         except BaseException:
             self._made.discard(made)  # it may be gone
             raise
