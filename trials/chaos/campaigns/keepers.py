@@ -30,6 +30,7 @@ from trials.record.stored import stored_where
 from trials.record.trials import Trials
 from trials.record.verdict import Verdict
 from trials.servers.proxy import Proxy
+from trials.servers.slurm import SlurmServer
 from trials.servers.sshd import SshServer
 from trials.servers.stack import Fleet
 from trials.waiting import until
@@ -49,11 +50,13 @@ _END_WITHIN_S = 120.0
 class Crew:
     """Workers of one name for the jobs of one SSH host, with a scheduler and a gateway."""
 
-    def __init__(self, folder: Path, size: int = 3) -> None:
+    def __init__(self, folder: Path, size: int = 3, slurm: SlurmServer | None = None) -> None:
         settings = {"WARRENER_LEASE": f"{LEASE_S:g}s", "WARRENER_SHARD_LEASE": "4s", "WARRENER_ORDER_TIMEOUT": "15s"}
+        settings["WARRENER_BATCH_SYSTEM"] = "slurm" if slurm else ""
+        login = {"SetEnv": f"SLURM_CONF={slurm.env['SLURM_CONF']}"} if slurm else {}
         self.place, self.size = folder / "there", size
         self.fleet = Fleet(folder / "fleet", settings={**settings, "PYTHONPATH": _PATH})
-        self._ssh, self._folder = SshServer(folder / "sshd"), folder
+        self.sshd, self._folder = SshServer(folder / "sshd", **login), folder
         self.ways: list[Proxy] = []
         self._exit = AsyncExitStack()
 
@@ -61,12 +64,12 @@ class Crew:
         self._folder.mkdir(parents=True, exist_ok=True)
         self._folder.chmod(0o755)
         async with AsyncExitStack() as starting:
-            starting.callback(self._ssh.stop)
-            await asyncio.to_thread(self._ssh.start)
-            self.ways = [await starting.enter_async_context(Proxy(self._ssh.port)) for _ in range(self.size)]
-            known = (self._ssh.client / "known_hosts").read_text()
-            ports = [known.replace(str(self._ssh.port), str(way.port), 1) for way in self.ways]
-            (self._ssh.client / "known_hosts").write_text("".join(ports))
+            starting.callback(self.sshd.stop)
+            await asyncio.to_thread(self.sshd.start)
+            self.ways = [await starting.enter_async_context(Proxy(self.sshd.port)) for _ in range(self.size)]
+            known = (self.sshd.client / "known_hosts").read_text()
+            ports = [known.replace(str(self.sshd.port), str(way.port), 1) for way in self.ways]
+            (self.sshd.client / "known_hosts").write_text("".join(ports))
             starting.enter_context(self.fleet)
             self.fleet.start("scheduler", "gateway")
             for n in range(self.size):
@@ -87,8 +90,8 @@ class Crew:
             return
         self.fleet.run(
             name, [*_ALONE, sys.executable, "-m", "warrener_services.job_submission"],
-            WARRENER_WORKER=NAME, WARRENER_HOST=f"host-{n}", WARRENER_SLOTS="50",
-            WARRENER_SSH=str(self._ssh.client), WARRENER_JOBS_PYTHON=sys.executable,
+            WARRENER_WORKER=NAME, WARRENER_HOST=f"host-{n}", WARRENER_SLOTS="50", WARRENER_KEEP_INPUTS="20MB",
+            WARRENER_SSH=str(self.sshd.client), WARRENER_JOBS_PYTHON=sys.executable,
             WARRENER_JOBS_AT=f"ssh://127.0.0.1:{self.ways[n].port}{self.place}",
         )  # fmt: skip
 
@@ -133,27 +136,34 @@ class Crew:
 
 
 @dataclass(slots=True)
-class _Campaign(Trials):
+class Takeovers(Trials):
+    """The load, the faults and the audit of this campaign."""
+
     crew: Crew
     rng: Random
     keys: int = 0
+    struck: int | None = None
+    """The worker that the present trial has silenced."""
 
     async def work(self) -> None:
         """Submit runs for ever."""
         async with self.crew.client() as client:
             while True:
-                key, jobs = f"run-{self.keys}", self.rng.randint(1, 4)
+                key, tasks = f"run-{self.keys}", self.tasks()
                 self.keys += 1
-                lengths_s = [self.rng.choice((0.0, 1.0, self.rng.uniform(0, 12))) for _ in range(jobs)]
-                tasks = {f"t{n}": {"job": self._job(length_s)} for n, length_s in enumerate(lengths_s)}
                 self.history.note("submitted", key=key, expected=["succeeded"])
                 submit = partial(client.submit, {"workflow": "keepers", "tasks": tasks}, key=key)
                 run = await until(submit, despite=(Unavailable,))
                 self.history.note("accepted", key=key, run=run.id)
                 await asyncio.sleep(self.rng.uniform(0.5, 4))
 
-    def _job(self, length_s: float) -> Any:
-        script = f'{SHELL_START} sleep {length_s:.2f}; echo "$WARRENER_ATTEMPT" > "$WARRENER_OUTPUT"; note end'
+    def tasks(self) -> dict[str, Any]:
+        """Return the tasks of the next run."""
+        return {f"t{n}": {"job": self.job()} for n in range(self.rng.randint(1, 4))}
+
+    def job(self, work: str = "") -> dict[str, Any]:
+        length_s = self.rng.choice((0.0, 1.0, self.rng.uniform(0, 12)))
+        script = f'{SHELL_START} sleep {length_s:.2f}; {work} echo "$WARRENER_ATTEMPT" > "$WARRENER_OUTPUT" && note end'
         return {"argv": ["sh", "-c", script], "env": {"HISTORY": str(self.history.path)}}
 
     async def trial(self) -> None:
@@ -164,6 +174,7 @@ class _Campaign(Trials):
         await until(lambda: any(map(crew.stands_by, others)), within_s=_BACK_WITHIN_S)
         await asyncio.sleep(rng.uniform(0, 4))
         fault = rng.choice(("kill", "kill", "freeze", "cut"))
+        self.struck = keeper
         number, began_s = self.begins(fault, f"host-{keeper}"), now_s()
         if fault == "cut":
             crew.ways[keeper].cut()
@@ -183,7 +194,25 @@ class _Campaign(Trials):
             self.wrong(f"host-{keeper} goes on after its name was taken ({fault})", "stuck")
             crew.kill(keeper)
         crew.start(keeper)
+        self.struck = None
         self.over(fault, f"host-{keeper}", number)
+
+    async def go_through(self, trials: int, end_within_s: float) -> None:
+        """Make so many trials under load, let all runs end, and write down what the store has."""
+        assert self.crew.fleet.postgresql is not None
+        eye, working = Eye(self.crew.fleet.postgresql.url), asyncio.create_task(self.work())
+        for _ in range(trials):
+            await self.trial()
+        working.cancel()
+        await asyncio.wait({working})
+        try:
+            await eye.until_all_ended(end_within_s)
+        except TimeoutError:
+            self.wrong("runs are open after the end", "stuck")
+        for row in await eye.rows(stored_where("TRUE")) or []:
+            self.history.note("stored", **json.loads(row["line"]))
+        self.history.note("strays", count=await eye.count("SELECT count(*) FROM strays") or 0)
+        await eye.close()
 
 
 def twice(history: Path) -> list[str]:
@@ -204,23 +233,10 @@ async def carry_out(folder: Path, options: Options) -> Verdict:
     history.note("campaign", name="keepers", seed=options.seed)
     begun = time.monotonic()
     async with Crew(folder) as crew:
-        assert crew.fleet.postgresql is not None
-        campaign, eye = _Campaign(history=history, crew=crew, rng=Random(options.seed)), Eye(crew.fleet.postgresql.url)
-        working = asyncio.create_task(campaign.work())
-        for _ in range(options.trials or (5 if options.short else 200)):
-            await campaign.trial()
-        working.cancel()
-        await asyncio.wait({working})
-        try:
-            await eye.until_all_ended(_END_WITHIN_S)
-        except TimeoutError:
-            campaign.wrong("runs are open after the end", "stuck")
-        for row in await eye.rows(stored_where("TRUE")) or []:
-            history.note("stored", **json.loads(row["line"]))
+        campaign = Takeovers(history=history, crew=crew, rng=Random(options.seed))
+        await campaign.go_through(options.trials or (5 if options.short else 200), _END_WITHIN_S)
         for sentence in twice(history.path):
             campaign.wrong(sentence, "doubled")
-        history.note("strays", count=await eye.count("SELECT count(*) FROM strays") or 0)
-        await eye.close()
     history.note("ended", faults=campaign.number, seconds=round(time.monotonic() - begun, 1))
     verdict = check(history.path)
     if not verdict.failures:
