@@ -11,8 +11,9 @@ from batch_systems import shared_slurm
 from ssh_servers import shared_sshd
 from terminal import Terminal, until_ready
 from waiting import until_now
-from warrener import Client, InvalidWorkflow
+from warrener import Client, InvalidWorkflow, Workflow
 
+EXPERIMENT = Path(__file__).parents[2] / "examples/experiment.yaml"
 COUNT = """\
 workflow: count
 tasks:
@@ -124,8 +125,12 @@ def test_a_workflow_runs_elsewhere_and_its_jobs_outlive_their_worker(terminal: T
 def test_a_workflow_that_names_its_files_gives_the_same_everywhere(terminal: Terminal) -> None:
     (terminal.folder / "files.yaml").write_text(FILES)
     (terminal.folder / "words").write_text("b\nc\na\n")
-    with terminal.beside_up():
+    (terminal.folder / "samples.txt").write_text("1\n2\n6\n")
+    with terminal.beside_up(), Client(f"unix:{terminal.folder}/state/gateway.sock") as client:
+        experiment = client.submit(Workflow.from_yaml(EXPERIMENT.read_text()))
         run = terminal.submits("files.yaml").split()[0]
+        experiment.result(timeout=90)
+        assert (terminal.folder / "results" / experiment.id / "summary.txt").read_text() == "3 samples, mean 3\n"
         assert "succeeded" in terminal.gets("status", run, "--watch")
         assert "its output nothing is not there" in terminal.gets("status", f"{run}/forgets")
     assert files_of_run(terminal.folder / "state/site/runs" / run) == LEFT
