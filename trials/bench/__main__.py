@@ -89,7 +89,8 @@ async def _makespans(options: argparse.Namespace, folder: Path) -> None:
 
 async def _site(options: argparse.Namespace, folder: Path) -> None:
     async with asyncio.timeout(options.timeout):
-        print(json.dumps({"bench": SITE, **await site(options.tasks or TASKS[SITE], folder)}), flush=True)
+        figures = await site(options.tasks or TASKS[SITE], folder, by_ssh=options.ssh)
+        print(json.dumps({"bench": SITE, **figures}), flush=True)
 
 
 async def _soak(options: argparse.Namespace, folder: Path) -> None:
@@ -125,6 +126,7 @@ def _options() -> argparse.Namespace:
         " and PostgreSQL server, started here",
     )  # fmt: skip
     parser.add_argument("--by", choices=("rest", "amqp"), default="rest", help="submit: which way in (default rest)")
+    parser.add_argument("--ssh", action="store_true", help="site: from outside, by one SSH connection")
     parser.add_argument("--clients", type=int, default=64, help="submit: how many at a time (default 64)")
     parser.add_argument(
         "--plain",

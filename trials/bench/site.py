@@ -1,34 +1,36 @@
-"""Many jobs at one site: what a worker on its login node asks of a real Slurm, and what it costs itself."""
+"""Many jobs at one site: what a worker asks of a real Slurm, and what it costs itself."""
 
 from __future__ import annotations
 
 import asyncio
 import os
 import re
-import resource
 import statistics
+import sys
 import time
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
 from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
-from trials.servers.process import aside
+from trials.servers.process import HOST, aside, descendants
 from trials.servers.slurm import SlurmServer
+from trials.servers.sshd import SshServer
 from trials.waiting import until
 from warrener.errors import TaskFailed
-from warrener.files.site import Site
-from warrener.ids import BootId, RunId, WorkerName
+from warrener.ids import BootId, RunId
 from warrener.kinds import Kind
 from warrener.messages.orders import Order
 from warrener.performer import Assignment
-from warrener.targets.batch.reach import Here
-from warrener.targets.batch.systems.slurm import Slurm
-from warrener.targets.batch.target import BatchTarget
+from warrener.settings import Settings
+from warrener.target import Target
+from warrener.worker.program import site_of
 from warrener_services.job_submission.performer import JobPerformer
+from warrener_services.job_submission.place import JobsPlace
 
-from .processes import rss_mib
+from .processes import cpu_s, cpu_s_of_ended, rss_mib
 
 _STEADY_S: Final = 120
 _SETTLES_S: Final = 25
@@ -44,10 +46,11 @@ _COUNTED: Final = re.compile(
 class _Site:
     """A worker's part that performs jobs, on a Slurm of its own."""
 
-    def __init__(self, folder: Path, slurm: SlurmServer, run: str, *options: str) -> None:
-        self._slurm, self._run, self._site = slurm, RunId(run), Site("bench", folder / run)
-        target = BatchTarget(self._site.attempts, Slurm(options), Here(slurm.env))
-        self._performer = JobPerformer(target, folder, site=self._site, worker=WorkerName("job-bench"))
+    def __init__(self, place: JobsPlace, target: Target) -> None:
+        settings = place.settings
+        self._run, self._site = RunId("0000000000000001"), site_of(settings)
+        runs = place.site if settings.jobs_at else None
+        self._performer = JobPerformer(target, settings.state, site=self._site, worker=place.worker, runs=runs)
         self.assignments: list[Assignment] = []
 
     async def perform(self, *argv: str) -> str:
@@ -69,17 +72,31 @@ class _Site:
         return "succeeded"
 
 
-async def site(tasks: int, folder: Path) -> Mapping[str, Any]:
+async def site(tasks: int, folder: Path, *, by_ssh: bool) -> Mapping[str, Any]:
     """Many jobs at a time by a real Slurm, most of them held: requests to its controller, memory and CPU time."""
     folder.chmod(0o755)
     slurm = SlurmServer(folder, cpus=64, more={"MaxJobCount": 2 * tasks + 1000})
-    async with aside(slurm):
-        return {**await _alone(folder, slurm), **await _many(folder, slurm, tasks)}
+    sshd = SshServer(folder / "sshd", SetEnv=f"SLURM_CONF={slurm.env['SLURM_CONF']}")
+    os.environ.update(slurm.env)
+
+    @asynccontextmanager
+    async def worker(name: str, options: str) -> AsyncIterator[_Site]:
+        settings = Settings(
+            state=folder / name, batch_system="slurm", batch_options=options, ssh=sshd.client,
+            jobs_python=sys.executable, jobs_at=f"ssh://{HOST}:{sshd.port}{folder / name}/there" if by_ssh else "",
+        )  # fmt: skip
+        async with JobsPlace(settings) as place:
+            yield _Site(place, (await place.target())[0])
+
+    async with aside(slurm), aside(sshd):
+        async with worker("alone", "") as alone:
+            idle = await _alone(folder, alone)
+        async with worker("many", "--hold") as many:
+            return {"by_ssh": by_ssh, **idle, **await _many(many, slurm, sshd, tasks)}
 
 
-async def _alone(folder: Path, slurm: SlurmServer) -> Mapping[str, float]:
+async def _alone(folder: Path, alone: _Site) -> Mapping[str, float]:
     """Measure jobs on an idle site: until they start, and from their end until it is known."""
-    alone = _Site(folder, slurm, "0000000000000001")
     times = folder / "times"
     starts_s, ends_s = [], []
     for _ in range(_ALONE):
@@ -91,18 +108,18 @@ async def _alone(folder: Path, slurm: SlurmServer) -> Mapping[str, float]:
     return {"start_s": round(statistics.median(starts_s), 2), "end_seen_s": round(statistics.median(ends_s), 2)}
 
 
-async def _many(folder: Path, slurm: SlurmServer, tasks: int) -> Mapping[str, Any]:
-    many = _Site(folder, slurm, "0000000000000002", "--hold")
+async def _many(many: _Site, slurm: SlurmServer, sshd: SshServer, tasks: int) -> Mapping[str, Any]:
     before, begun_s = _requests(slurm), time.monotonic()
     performing = [asyncio.create_task(many.perform("/bin/true")) for _ in range(tasks)]
     await until(lambda: _jobs(slurm), lambda number: number >= tasks, within_s=_WITHIN_S)
     submitted_s, submitted = time.monotonic() - begun_s, _requests(slurm) - before
     await asyncio.sleep(_SETTLES_S)
 
-    before, cpu_s, begun_s = _requests(slurm), _cpu_s(), time.monotonic()
+    there = _programs_behind(sshd)
+    before, busy_s, begun_s = _requests(slurm), _cpu_s(there), time.monotonic()
     await asyncio.sleep(_STEADY_S)
     steady, steady_s = (_requests(slurm) - before).total(), time.monotonic() - begun_s
-    cpu_s, memory_mib = _cpu_s() - cpu_s, rss_mib(os.getpid())
+    busy_s, memory_mib, there_mib = _cpu_s(there) - busy_s, rss_mib(os.getpid()), sum(map(rss_mib, there))
 
     begun_s = time.monotonic()
     released = await asyncio.to_thread(_release, slurm, min(_RELEASED, tasks // 2))
@@ -118,8 +135,8 @@ async def _many(folder: Path, slurm: SlurmServer, tasks: int) -> Mapping[str, An
     return {
         "jobs": tasks, "ends": dict(ends), "submissions": submitted["REQUEST_SUBMIT_BATCH_JOB"],
         "submitted_s": round(submitted_s, 1),
-        "requests_a_minute": round(steady / steady_s * 60, 1), "cpu_percent": round(100 * cpu_s / steady_s, 1),
-        "rss_mib": round(memory_mib), "ran_s": round(ran_s, 1),
+        "requests_a_minute": round(steady / steady_s * 60, 1), "cpu_percent": round(100 * busy_s / steady_s, 1),
+        "rss_mib": round(memory_mib), "rss_there_mib": round(there_mib), "ran_s": round(ran_s, 1),
         "cancelled_s": round(time.monotonic() - begun_s, 1), "cancels": cancelled["REQUEST_KILL_JOB"],
     }  # fmt: skip
 
@@ -146,7 +163,12 @@ def _release(slurm: SlurmServer, least: int) -> int:
     return released
 
 
-def _cpu_s() -> float:
-    """Return the CPU time of this process and of the commands that it has run."""
-    commands = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return time.process_time() + commands.ru_utime + commands.ru_stime
+def _programs_behind(sshd: SshServer) -> list[int]:
+    """Return the processes of ours that run behind SSH."""
+    python = Path(sys.executable).resolve()
+    return [pid for pid in descendants(sshd.process.pid) if Path(f"/proc/{pid}/exe").resolve() == python]
+
+
+def _cpu_s(there: Sequence[int]) -> float:
+    """Return the CPU time of this process, of those behind SSH, and of the commands that they have run."""
+    return sum(cpu_s(pid) + cpu_s_of_ended(pid) for pid in (os.getpid(), *there))
