@@ -7,6 +7,7 @@ import json
 import os
 import sys
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 from warrener.errors import Fenced, TaskFailed
@@ -24,23 +25,26 @@ def answer_by(served: object) -> None:
 
 
 async def _serve(served: object, answers: int) -> None:
-    """Answer all questions at a time."""
+    """Answer all questions at a time. The number of a question, sent again by itself, takes it back."""
     loop = asyncio.get_running_loop()
     asked = asyncio.StreamReader(limit=_MOST_WAITING_BYTES)
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(asked), sys.stdin)
     transport, protocol = await loop.connect_write_pipe(asyncio.streams.FlowControlMixin, os.fdopen(answers, "wb"))
     writer = asyncio.StreamWriter(transport, protocol, None, loop)
-    working: set[asyncio.Task[None]] = set()
+    working: dict[int, asyncio.Task[None]] = {}
     while True:
         try:
             (length,) = wire.LENGTH.unpack(await asked.readexactly(wire.LENGTH.size))
             question = json.loads(await asked.readexactly(length))
         except asyncio.IncompleteReadError:
             break
-        answering = asyncio.create_task(_answer(getattr(served, question["do"]), question, writer))
-        working.add(answering)
-        answering.add_done_callback(working.discard)
-    for task in working:
+        number = question["id"]
+        if "do" in question:
+            working[number] = asyncio.create_task(_answer(getattr(served, question["do"]), question, writer))
+            working[number].add_done_callback(partial(working.pop, number))
+        elif number in working:
+            working[number].cancel()
+    for task in working.values():
         task.cancel()
 
 

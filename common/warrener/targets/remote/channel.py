@@ -6,7 +6,7 @@ import asyncio
 import itertools
 import json
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, Protocol
 
 import structlog
@@ -99,6 +99,11 @@ class Channel:
             answer = await answered
         except OSError as error:
             raise Cut("the channel is cut") from error
+        except asyncio.CancelledError:
+            if do == "look":  # it would go on there, and take the news that the next one waits for; changes do go on
+                with suppress(OSError):
+                    self._questions.write(wire.frame({"id": number}))
+            raise
         finally:
             self._asked.pop(number, None)
         if "failed" in answer:
