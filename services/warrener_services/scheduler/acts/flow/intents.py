@@ -13,7 +13,7 @@ from warrener.kinds import Kind
 from warrener.messages.submissions import CancelRuns
 from warrener.runs import FINAL, RunMove, RunState
 from warrener.states import FINAL as FINAL_TASKS
-from warrener.states import IN_FLIGHT, Move, SkipReason, State
+from warrener.states import IN_FLIGHT, Move, SkipReason, State, move
 from warrener.store.intents import EVERYTHING, REOPENING, Intent, Intervention, Wish, cancel_again
 from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
@@ -386,7 +386,8 @@ def _withdraw(tick: Tick, run: RunRow, cancel: Intent) -> bool:
     rows, are_all = _some_open(tick, run, AT_ONCE)
     for row in rows:
         tick.note(row)
-        row.state, row.cause, row.message, row.finished_at = State.CANCELLED, Cause.CANCELLED, _WITHDRAWN, tick.now
+        row.state = move(row.state, Move.CANCEL)
+        row.cause, row.message, row.finished_at = Cause.CANCELLED, _WITHDRAWN, tick.now
     if are_all:
         end_pause(tick, run)
     return are_all

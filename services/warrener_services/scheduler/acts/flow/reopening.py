@@ -15,7 +15,7 @@ from warrener.rules.behind import all_behind
 from warrener.rules.joins import BEGAN, EACH, WELL, Join, Verdict, verdict_on
 from warrener.runs import COUNTS_AS_CANCELLED, COUNTS_AS_FAILED, HALTED, RunMove
 from warrener.runs import FINAL as FINAL_RUNS
-from warrener.states import FINAL, IN_FLIGHT, Move, SkipReason, State
+from warrener.states import FINAL, IN_FLIGHT, Move, SkipReason, State, move
 from warrener.store.maps import MapRow
 from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
@@ -180,7 +180,7 @@ def course_of(tick: Tick, run: RunRow) -> Course:
         for row in rows.values():
             if row.state not in FINAL:
                 tick.note(row)
-                row.state = State.CANCELLED
+                row.state = move(row.state, Move.CANCEL)  # `tick.move` would count an end that the run has already
     old = _old_items(tick, rows)
     needs = [need for need in tick.tx.tasks.needs_of_run(run.id) if need[1] not in old]
     return Course(rows, sorted(needs, key=itemgetter(0, 1)))
