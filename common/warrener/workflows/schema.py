@@ -108,6 +108,10 @@ _GENERAL: Schema = {
         "enum": ["retry", "hold", "fail"], "default": "retry",
         "description": "What happens when its worker is lost: placed anew, held for a person, or failed.",
     },
+    "on_site_lost": {
+        "enum": ["wait", "remake", "fail"], "default": "wait",
+        "description": "What happens when its run's site is lost: it waits, runs again at another site, or fails.",
+    },
     "limits": {
         "anyOf": [_LIMIT, {"type": "array", "items": _LIMIT, "maxItems": 8}],
         "description": "How many tasks with the same name here go on at a time, over all runs, is set by"

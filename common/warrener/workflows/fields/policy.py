@@ -12,6 +12,7 @@ from warrener.rules.retries import PositiveDuration, Retry
 
 DEFAULT_PRIORITY = 4
 OnLost = Literal["retry", "hold", "fail"]
+OnSiteLost = Literal["wait", "remake", "fail"]
 
 
 class AbortOn(BaseModel):
@@ -49,6 +50,7 @@ class Policy(BaseModel):
     """The expected run time, which only orders ready tasks. None: earlier runs tell."""
     retry: Retry = Retry()
     on_lost: OnLost = "retry"
+    on_site_lost: OnSiteLost = "wait"
     once: bool = False
     """Whether a call must be claimed before it starts; env, stage and job always are."""
     join: Join = Join.ALL_SUCCEEDED

@@ -18,7 +18,7 @@ from warrener.workflows.fields.chains import Behind
 from warrener.workflows.fields.checks import Written
 from warrener.workflows.fields.for_each import ForEachFields
 from warrener.workflows.fields.needs import Needed
-from warrener.workflows.fields.policy import DEFAULT_PRIORITY, AbortOn, Approve, OnLost, Policy
+from warrener.workflows.fields.policy import DEFAULT_PRIORITY, AbortOn, Approve, OnLost, OnSiteLost, Policy
 from warrener.workflows.fields.repeat import Repeat
 
 
@@ -57,6 +57,7 @@ class Defaults(Written):
     expect: Duration | None = None
     retry: Retry = Retry()
     on_lost: OnLost = "retry"
+    on_site_lost: OnSiteLost = "wait"
     limits: Limits = ()
 
 

@@ -253,6 +253,7 @@ def _policy(task: TaskFields, section: Mapping[str, Json], *, closes: bool) -> P
         expect_s=_seconds(task.expect),
         retry=task.retry,
         on_lost=task.on_lost,
+        on_site_lost=task.on_site_lost,
         once=section.get("once") is True,
         join=Join.NONE_FAILED if task.cleanup or task.undo else task.join,
         recovers=task.recovers,

@@ -10,7 +10,9 @@ from typing import Any
 
 from warrener.workflows.planning import TaskPlan
 
-_TERMS = {"timeout_s", "lease_s", "grace_s", "deadline_s", "expect_s", "retry", "on_lost", "group", "groups"}
+_TERMS = {
+    "timeout_s", "lease_s", "grace_s", "deadline_s", "expect_s", "retry", "on_lost", "on_site_lost", "group", "groups",
+}  # fmt: skip
 _BOUNDS = ("max_parallel", "tolerate", "on_failure")
 
 

@@ -87,6 +87,7 @@ class Task:
     expect: timedelta | float | str | None = None
     retry: Mapping[str, Any] | int | None = None
     on_lost: str | None = None
+    on_site_lost: str | None = None
     limits: Iterable[Mapping[str, Any] | str] | Mapping[str, Any] | str | None = None
 
     def __repr__(self) -> str:
@@ -150,7 +151,8 @@ class Task:
 _FIELDS = (
     "description", "join", "when", "recovers", "allow_failure", "for_each", "delay", "approve", "adds", "repeat",
     "cleanup", "undo", "abort_on", "decides", "group", "priority", "weight", "timeout", "lease", "grace", "deadline",
-    "expect", "retry", "on_lost", "limits", "added_by", "env", "stage", "job", "call", "switch", "workflow", "params",
+    "expect", "retry", "on_lost", "on_site_lost", "limits", "added_by", "env", "stage", "job", "call", "switch",
+    "workflow", "params",
 )  # fmt: skip
 
 
