@@ -15,7 +15,7 @@ LIVE = frozenset(
     {
         "log", "backlog", "workers_most", "order_timeout", "alert_window", "alert_backlog", "alert_stuck",
         "keep_runs", "old_runs", "keep_archive", "keep_evidence", "keep_folders", "keep_logs",
-        "honour_load", "load_from", "load_full", "memory_from", "memory_full",
+        "honour_load", "load_from", "load_full", "memory_from", "memory_full", "site_lost_after",
     }
 )  # fmt: skip
 """The names of these settings."""

@@ -32,6 +32,8 @@ class SchedulerSettings(CommonSettings):
     """
     order_timeout: PositiveDuration = timedelta(seconds=60)
     """How long an order may lie unclaimed before it is sent again. Longer: fewer are sent twice; a lost one waits."""
+    site_lost_after: PositiveDuration = timedelta(minutes=15)
+    """How long all workers of a site may be silent before `on_site_lost` applies. Longer: outlives longer repairs."""
     elastic: OptionalPath = None
     """The file of rules by which `warrener serve elastic` starts and stops workers."""
     keep_runs: KeptFor = None
@@ -50,6 +52,13 @@ class SchedulerSettings(CommonSettings):
     def _leaves_time_for_a_claim(cls, value: timedelta) -> timedelta:
         if value < timedelta(seconds=1):
             raise ValueError("must be 1s or more, or orders expire before a worker can claim them")
+        return value
+
+    @field_validator("site_lost_after")
+    @classmethod
+    def _outlasts_heartbeats(cls, value: timedelta) -> timedelta:
+        if value < timedelta(seconds=30):
+            raise ValueError("must be 30s or more, or a site is lost between two heartbeats")
         return value
 
     @property

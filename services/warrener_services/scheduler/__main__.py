@@ -48,6 +48,7 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
         terms = Terms(
             keys.of(one.number for one in deployment.incarnations), deployment.shards, settings.lease,
             settings.order_timeout, SystemRandom(), restored, settings.workers_most, name, settings.shard_lease,
+            settings.site_lost_after,
         )  # fmt: skip
         archive = Archive(settings.archive_folder, name)
         await SchedulerService(
@@ -59,7 +60,12 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
 
 
 def _as_now(terms: Terms, settings: Settings) -> Terms:
-    return replace(terms, order_timeout=settings.order_timeout, workers_most=settings.workers_most)
+    return replace(
+        terms,
+        order_timeout=settings.order_timeout,
+        workers_most=settings.workers_most,
+        site_lost_after=settings.site_lost_after,
+    )
 
 
 async def _outwait(restored: Incarnation, lease: timedelta, clock: Clock) -> None:

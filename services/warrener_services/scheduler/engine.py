@@ -109,6 +109,7 @@ class Engine:
             faults=old.faults,
             lost=old.lost,
             early=old.early,
+            watch=old.watch,
             ignored=old.ignored,
             look_at=now,
             sites=tx.runs.sites(epochs),

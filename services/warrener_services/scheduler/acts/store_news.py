@@ -18,6 +18,7 @@ from .flow import intents
 from .hosts.restraints import look_at_restraints
 from .hosts.silence import notice_silence
 from .portions import look_at_bounds
+from .stranded import look_at_stranded
 from .submissions import take_up
 
 T = TypeVar("T")
@@ -73,6 +74,7 @@ def look_around(tick: Tick) -> None:
     due = tick.tx.tasks.due(book.epochs, tick.now, due_limit)
     for row in _each(tick, sound(book, due, tick.now), lambda row: row.ref):
         on_due(tick, row)
+    look_at_stranded(tick)
     if limit in (len(accepted), len(wanted)) or len(due) == due_limit or tick.full or tick.changes.wanted:
         book.look_at = tick.now  # there may be more
 

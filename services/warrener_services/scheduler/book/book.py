@@ -32,6 +32,7 @@ from .bookmarks import Bookmarks
 from .expected_ends import ExpectedEnds
 from .fleet.early import Early
 from .fleet.fleet import Fleet
+from .fleet.sites import SiteWatch
 from .fleet.troubles import Troubles
 from .gone_queues import GoneQueues
 from .growths import Growth
@@ -118,6 +119,7 @@ class Book:
     used: dict[str, int] = field(default_factory=lambda: defaultdict(int))  # slots by worker, claimed or reserved
     runs: dict[RunId, RunRow] = field(default_factory=dict)  # the last ones that changed, of our shards
     sites: dict[RunId, str] = field(default_factory=dict)
+    watch: SiteWatch = field(default_factory=SiteWatch)
     leases: dict[TaskRef, datetime] = field(default_factory=dict)  # extended beyond the time in the store
     progress: dict[TaskRef, KnownProgress] = field(default_factory=dict)  # of attempts that say how far they are
     deaths: dict[TaskRef, list[Death]] = field(default_factory=dict)  # that tasks of ours are suspected of

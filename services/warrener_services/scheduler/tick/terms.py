@@ -32,6 +32,7 @@ class Terms:
     name: str = ""
     """The name of this scheduler."""
     shard_lease: timedelta = timedelta(seconds=6)
+    site_lost_after: timedelta = timedelta(minutes=15)
 
     def unsigned(self) -> Terms:
         """Return the terms for another process, which thinks and signs nothing."""

@@ -43,7 +43,9 @@ def is_reader(row: TaskRow) -> bool:
 def begin_reader(tick: Tick, pattern: Pattern, n: int) -> None:
     """Make the reader of a map, with this number. Raises TaskFailed(TEMPLATE)."""
     like, its = pattern.task, policy_of(pattern.policy)
-    policy = Policy(allow_failure=True, repeats=True, closes=its.closes, cleans=its.cleans)
+    policy = Policy(
+        allow_failure=True, repeats=True, closes=its.closes, cleans=its.cleans, on_site_lost=its.on_site_lost
+    )
     row = TaskRow(
         run=like.run, n=n, shard=like.shard, name=f"{like.name}[]", kind=Kind.STAGE, lane=Lane(Kind.STAGE.value),
         workflow=like.workflow, section=compact(_first_order(tick, pattern).body()), templated=False,

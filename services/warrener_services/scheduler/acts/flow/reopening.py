@@ -92,7 +92,7 @@ class Course:
         behind: dict[int, list[int]] = defaultdict(list)
         for need, n, condition in self.needs:
             behind[need].append(n)
-            if condition in (BEGAN, WELL) and self.rows[n].attempt and _takes_back(self.rows[n]):
+            if condition in (BEGAN, WELL) and self.rows[n].attempt and takes_back(self.rows[n]):
                 behind[n].append(need)  # what was cleaned up, or undone, has to be made anew
         begin = set(tasks)
         return all_behind(begin if self.only_closes(begin) else begin | closing, behind.__getitem__)
@@ -101,8 +101,8 @@ class Course:
         """Return these tasks, their clean-ups, and the closing tasks. Another task is not undone a second time."""
         if self.only_closes(tasks):
             return tasks
-        own = {n for need, n, on in self.needs if need in tasks and on in (BEGAN, WELL) and _takes_back(self.rows[n])}
-        return tasks | own | {n for n in self.closing if not (self.rows[n].attempt and _takes_back(self.rows[n]))}
+        own = {n for need, n, on in self.needs if need in tasks and on in (BEGAN, WELL) and takes_back(self.rows[n])}
+        return tasks | own | {n for n in self.closing if not (self.rows[n].attempt and takes_back(self.rows[n]))}
 
     def items_among(self, tasks: Iterable[int]) -> dict[int, list[TaskRow]]:
         """Return the items among these tasks, by the numbers of their maps."""
@@ -135,7 +135,8 @@ def _is_stopping(row: TaskRow) -> bool:
     return row.state is State.CANCELLING or (row.state is State.DEFERRED and row.cause == Cause.CANCELLED)
 
 
-def _takes_back(row: TaskRow) -> bool:
+def takes_back(row: TaskRow) -> bool:
+    """Tell whether a task cleans up after another one, or undoes it."""
     return is_said(row.policy, "cleans") or is_said(row.policy, "undoes")
 
 
@@ -217,7 +218,7 @@ def fresh_maps(course: Course, again: set[int], named: set[int]) -> set[int]:
     for row in map(course.rows.__getitem__, sorted(named)):
         if row.parent is not None:
             raise Unfit(f"{row.name} is one item; for fresh items name its map, {course.rows[row.parent].name}")
-    maps = {n for n in again if _is_map(course.rows[n])}
+    maps = {n for n in again if is_map(course.rows[n])}
     if not maps:
         raise Unfit("fresh items are for maps, and none would run again; name the map")
     return maps
@@ -238,7 +239,8 @@ def reopen(
     behind_those = (n for need, n, _ in needs if need in instead)  # a map that is passed over has no items any more
     anew = with_another_list(course, again, {*reshaped, *behind_those})
     again = again | _items_again(tick, course, again, anew, passed_over=instead.keys(), counted=counted)
-    left_out = {n for n in course.ended_badly if rows[n].parent in anew & again}
+    replaced, not_done = anew & again, course.ended_badly | {n for n, row in rows.items() if row.state not in FINAL}
+    left_out = {n for n in not_done if rows[n].parent in replaced}
     # An item of an old list stays as it is: the new list has one in its place.
     again = {n for n in again if rows[n].parent not in anew or rows[n].parent not in again} | left_out
     # What still waits for one of them counts its needs anew.
@@ -254,7 +256,7 @@ def reopen(
     for n in sorted(again):
         _reopen(tick, rows[n], unmet[n])
     for n, items in course.items_among(again - left_out).items():
-        if _is_map(rows[n]) and not (n in anew and n in again):
+        if is_map(rows[n]) and not (n in anew and n in again):
             reform_items(tick, rows[n], items)
     for act in instead.values():
         act()
@@ -341,7 +343,7 @@ def _items_again(
     ended = [course.rows[n].ref for n in again - anew.union(passed_over) if course.rows[n].state in FINAL]
     partly = {n for need, n, condition in course.needs if need in again and condition == EACH}
     # A task that was revised may have been a map before.
-    maps = {ref: one for ref, one in _maps(tick, ended).items() if _is_map(course.rows[ref.n])}
+    maps = {ref: one for ref, one in _maps(tick, ended).items() if is_map(course.rows[ref.n])}
     for ref, one in maps.items():
         if ref.n in counted:
             continue
@@ -359,7 +361,8 @@ def _items_again(
     return found
 
 
-def _is_map(row: TaskRow) -> bool:
+def is_map(row: TaskRow) -> bool:
+    """Tell whether a task runs once for each of some items."""
     return row.templated and "for_each" in json.loads(row.section)
 
 
