@@ -17,6 +17,7 @@ from warrener.kinds import Kind
 from warrener.rules.joins import Join
 from warrener.states import FINAL, Move, State
 from warrener.store import Transaction
+from warrener.store.intents import REMAKE, Intervention
 from warrener.store.maps import MapRow
 from warrener.store.runs import RunRow
 from warrener.store.tasks import AttemptRow, TaskRow
@@ -37,6 +38,8 @@ class Around:
 
     full: Mapping[str, Sequence[TaskRow]] = field(default_factory=dict)
     maps: Mapping[TaskRef, MapRow] = field(default_factory=dict)
+    remake: Intervention | None = None
+    """The last word of its scheduler on a lost site."""
 
 
 def around_of(tx: Transaction, run: RunRow, tasks: Sequence[TaskRow]) -> Around:
@@ -46,7 +49,9 @@ def around_of(tx: Transaction, run: RunRow, tasks: Sequence[TaskRow]) -> Around:
     for row in going:
         for group in full.keys() & policy_of(row.policy).groups:
             full[group].append(row)
-    return Around(full, tx.maps.load([task.ref for task in tasks if task.state is State.DEFERRED]))
+    maps = tx.maps.load([task.ref for task in tasks if task.state is State.DEFERRED])
+    done = tx.intents.interventions(run.id) if run.site else ()
+    return Around(full, maps, next((one for one in reversed(done) if one.what == REMAKE), None))
 
 
 def map_before(tx: Transaction, run: RunRow, name: str) -> str | None:

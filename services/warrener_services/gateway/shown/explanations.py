@@ -5,16 +5,18 @@ Pure: the gateway brings the rows and the workers it has heard.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 
 from warrener.client.views.fleet import LimitView, WorkerView
-from warrener.kinds import PROGRAMS, Kind
+from warrener.kinds import PROGRAMS, SITE_BOUND, Kind
 from warrener.lanes import BOUND, OF_ACCOUNT, target_of
 from warrener.messages.heartbeats import MISSED_AFTER
 from warrener.rules.ordering import NEVER
 from warrener.runs import RunState, site_name
 from warrener.states import State
+from warrener.store.intents import Intervention
 from warrener.store.runs import RunRow
 from warrener.store.tasks import AttemptRow, TaskRow, failed_tries
 from warrener.workflows.fields.policy import policy_of
@@ -44,18 +46,21 @@ def why(  # noqa: PLR0911, PLR0917 - a sentence for each state
     ended with it, `limits` all limits by name, and `says` the last words on its progress: a job that waits at its
     target says there for what.
     """
+    around = around or Around()
+    remade = _remade(task, upstream, around.remake, now)
     match task.state:
         case State.WAITING:
-            return why_waiting(task, run, upstream, attempts, around or Around(), now)
+            return why_waiting(task, run, upstream, attempts, around, now) + remade
         case State.DEFERRED:
-            return why_deferred(task, run, around or Around(), now)
+            return why_deferred(task, run, around, now) + remade
         case State.READY:
             taken = full(limits or {}, task.limits)
-            return _limited(task, taken, now) if taken else _ready(task, run, upstream, workers, now, deaths)
+            ready = _limited(task, taken, now) if taken else _ready(task, run, upstream, workers, now, deaths)
+            return ready + (_stranded(task, run, workers, around.remake) or remade)
         case State.ORDERED:
             return _ordered(task, workers, now)
         case State.RUNNING:
-            return _running(task, attempts, workers, now) + (f" It says: {says.rstrip('.')}." if says else "")
+            return _running(task, attempts, workers, now) + (f" It says: {says.rstrip('.')}." if says else "") + remade
         case State.UNREACHABLE:
             return _unreachable(task, workers, now)
         case State.CANCELLING:
@@ -142,6 +147,35 @@ def _make_again(run: RunRow, upstream: Sequence[TaskRow]) -> str:
     return (
         f" The files of {listed(made)} are there; if they are lost, `warrener rerun {run.id} {again}` makes them anew."
     )
+
+
+def _stranded(task: TaskRow, run: RunRow, workers: Sequence[WorkerView], remake: Intervention | None) -> str:
+    """Say what `on_site_lost` will do about a silent site, or what stands in its way."""
+    says, site = policy_of(task.policy).on_site_lost, site_name(run.site)
+    is_heard = any(one.site == site and one.kind in SITE_BOUND and one.state == "up" for one in workers)
+    if says == "wait" or not site or task.lane not in BOUND or is_heard:
+        return ""
+    if says == "remake" and remake is not None and remake.problem:
+        return f" The remake of {_chain(remake) or 'its run'} is held back: {remake.problem}."
+    then = "the task fails" if says == "fail" else "the files that its run needs are made again at another site"
+    return f" If site {site} is silent for WARRENER_SITE_LOST_AFTER, {then}."
+
+
+def _remade(task: TaskRow, upstream: Sequence[TaskRow], remake: Intervention | None, now: datetime) -> str:
+    """Name the chain, for a task that belongs to it or waits for it."""
+    if remake is None or remake.problem:
+        return ""
+    near = {row.name for row in (task, *upstream) if row.state is not State.SUCCEEDED}
+    if near.isdisjoint(json.loads(remake.detail or "{}").get("tasks", ())):
+        return ""
+    return f" The remake of {_chain(remake)} began at {clock(remake.at, now)}: {remake.reason}."
+
+
+def _chain(remake: Intervention) -> str:
+    detail = json.loads(remake.detail or "{}")
+    names = detail.get("tasks", [])
+    more = detail.get("count", 0) - len(names)
+    return ", ".join(names) + (f" and {more:,} more" if more > 0 else "")
 
 
 def _crowded(task: TaskRow, alive: Sequence[WorkerView]) -> str:
