@@ -1,4 +1,4 @@
-"""Stranded tasks: ready, at a site that is lost. They wait, fail, or go on elsewhere, as `on_site_lost` says.
+"""Stranded tasks: ready, with their site lost. They wait, fail, or go on elsewhere, as `on_site_lost` says.
 
 Each scheduler goes round its own runs at lost sites, a few at a look. A remake is one transaction: the chain is opened
 as a rerun opens it, and the run is bound to its new site. An intervention keeps the chain, or what stands in its way,
