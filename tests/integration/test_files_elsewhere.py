@@ -7,6 +7,7 @@ import os
 import subprocess
 from collections import Counter
 from collections.abc import AsyncIterator
+from concurrent.futures import ThreadPoolExecutor
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -189,3 +190,22 @@ async def test_modules_that_were_purged_or_changed_there_come_again(worker: Work
     (program / "warrener/targets/runner.py").write_text("raise SystemExit(3)")
     worker.target.close()
     assert await asyncio.wait_for(worker.performer.perform(worker.assignment()), 60) == {"exit_code": 0}
+
+
+async def test_readers_leave_the_threads_free_that_a_new_login_needs(
+    worker: Worker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+    server, ask = shared_sshd(), Channel.ask
+
+    async def cutting(channel: Channel, do: str, **said: Any) -> Any:
+        answer = await ask(channel, do, **said)
+        if do == "skip":  # its thread goes on to read
+            monkeypatch.setattr(Channel, "ask", ask)
+            server.drop()
+            server.start()
+            await until(lambda: channel.is_cut)
+        return answer
+
+    monkeypatch.setattr(Channel, "ask", cutting)
+    assert await asyncio.wait_for(worker.performer.perform(worker.assignment()), 45) == {"exit_code": 0}

@@ -33,7 +33,7 @@ from .job_log import JobLog
 from .launch import clean_surroundings, make_job
 from .outcome import output_of
 from .parts import decide
-from .progress import JobProgress, tell_wait
+from .progress import JobProgress, read_apart, tell_wait
 from .redaction import Redaction
 from .setup import with_reason
 from .watch import Watch
@@ -242,7 +242,7 @@ class JobPerformer:
     async def _keep_log(self, started: Started) -> None:
         recorded, redaction = self._target.recorded(started), self._redactions[started.ref]
         try:
-            await asyncio.to_thread(self._whole_logs.keep, started.ref, recorded, redaction)
+            await read_apart(partial(self._whole_logs.keep, started.ref, recorded, redaction))
         except (OSError, Unavailable) as error:
             log.warning("the whole log of a job cannot be kept", attempt=str(started.ref), error=str(error))
 

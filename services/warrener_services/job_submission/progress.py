@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from typing import Final, TypeVar
 
@@ -17,6 +18,12 @@ from .redaction import Redaction
 
 T = TypeVar("T")
 _EVERY_S: Final = 2.0
+_READERS: Final = ThreadPoolExecutor(thread_name_prefix="reading")
+
+
+async def read_apart(read: Callable[[], T]) -> T:
+    """Read from the place of a job, in none of the common threads: a reader may wait for a login, which needs those."""
+    return await asyncio.get_running_loop().run_in_executor(_READERS, read)
 
 
 def tell_wait(assignment: Assignment, reason: str) -> None:
@@ -56,7 +63,7 @@ class JobProgress:
         since = None
         while True:
             try:
-                found = await asyncio.to_thread(read)
+                found = await read_apart(read)
             except Unavailable as error:
                 since = since or datetime.now(UTC)
                 self.wait_for(f"its host cannot be asked since {since:%H:%M} UTC, and the job goes on: {error}")

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 from base64 import b64decode, b64encode
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import PurePath
@@ -216,7 +216,9 @@ class RemoteTarget:
 class RemoteReader:
     """Reads a job's output there; its methods are called in threads, and ask on the loop of the worker."""
 
-    def __init__(self, ask: Callable[..., Awaitable[Any]], ref: AttemptRef, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(
+        self, ask: Callable[..., Coroutine[Any, Any, Any]], ref: AttemptRef, loop: asyncio.AbstractEventLoop
+    ) -> None:
         self._ask, self._ref, self._loop = ask, ref, loop
         self._place: list[Any] | None = None
 
@@ -238,11 +240,9 @@ class RemoteReader:
         return str(self._asked("progress"))[:_LONGEST_LINE]
 
     def _asked(self, do: str, **said: Any) -> Any:
-        async def asking() -> Any:
-            async with asyncio.timeout(_READ_WITHIN_S):
-                return await self._ask(do, ref=self._ref, **said)
-
+        asking = asyncio.run_coroutine_threadsafe(self._ask(do, ref=self._ref, **said), self._loop)
         try:
-            return asyncio.run_coroutine_threadsafe(asking(), self._loop).result()
+            return asking.result(_READ_WITHIN_S)
         except TimeoutError:
+            asking.cancel()
             raise Unavailable(f"it has not answered for {_READ_WITHIN_S:g} s") from None
