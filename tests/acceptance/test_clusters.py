@@ -197,6 +197,7 @@ def test_the_worker_of_an_account_runs_the_jobs_of_its_owner_alone(tmp_path: Pat
             client.submit(workflow, owner="eve")
         waiting = client.submit(workflow, owner="bob")
         client.submit(workflow, owner="ada").result(timeout=60)
-        assert "WARRENER_TARGET=hpc WARRENER_ACCOUNT=chem" in terminal.gets("why", f"{waiting.id}/t")
+        client.add(waiting.id, {"workflow": "own", "tasks": {"more": workflow["tasks"]["t"]}})
+        assert "WARRENER_TARGET=hpc WARRENER_ACCOUNT=chem" in terminal.gets("why", f"{waiting.id}/more")
         client.pause_target("hpc")
         until_now(lambda: any(worker.state == "drained" for worker in client.workers()))

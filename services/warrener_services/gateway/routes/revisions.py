@@ -96,7 +96,7 @@ async def _revise(  # noqa: PLR0917 - who asks, for what, and how
         raise Conflict(f"the definition of run {found.id} {says}. Let a new run do the rest: {rest}")
     params = {**json.loads(found.params), **change.params}
     definition = await asyncio.to_thread(_revised, text, change, more)
-    body = compact({"workflow": definition, "params": params, "key": "revision"}).encode()
+    body = compact({"workflow": definition, "params": params, "key": "revision", "owner": found.owner}).encode()
     revised = await checked(gateway, caller, body)
     if revised.misfits:
         raise InvalidWorkflow(revised.misfits)
