@@ -163,6 +163,8 @@ def _refuse_run(run: RunRow, stranded: Sequence[TaskRow], remakes: int) -> None:
 def _refuse_tasks(course: Course, again: set[int]) -> None:
     """Raise Unfit if a task must not run again, or must not leave the site."""
     for n, row in course.rows.items():
+        if _carries_files(row):
+            raise Unfit(f"{row.name} names a target and files, and the worker of a target does not follow its run")
         is_again = n in again or row.parent in again
         if not is_again and (row.lane not in BOUND or row.state in FINAL):
             continue
@@ -174,6 +176,13 @@ def _refuse_tasks(course: Course, again: set[int]) -> None:
             raise Unfit(f"{row.name} has `on_site_lost: {says}`")
         if has_run and (why := _why_only_once(row)):
             raise Unfit(f"{row.name} {why}")
+
+
+def _carries_files(row: TaskRow) -> bool:
+    if row.kind != Kind.JOB or row.lane in BOUND or row.parent is not None:
+        return False
+    section = json.loads(row.section)
+    return any(map(section.get("template", section).get, ("inputs", "outputs")))
 
 
 def _has_run(row: TaskRow) -> bool:

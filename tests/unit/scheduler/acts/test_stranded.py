@@ -197,3 +197,10 @@ def test_a_look_takes_few_runs_and_those_that_wait_hide_no_others(
         sites.hear_only(sites.south, 5)
         failed.add(sum(rig.run(run).failed for run in runs))
     assert failed == {0, 1, 2}
+
+
+def test_a_run_stays_where_the_worker_of_a_target_has_its_files(rig: Rig, sites: Sites) -> None:
+    run = sites.begin({**PAIR, "far": {"needs": ["b"], "job": {"argv": ["x"], "target": "hpc", "inputs": ["x"]}}}, "a")
+    sites.hear_only(sites.south)
+    assert "far names a target and files" in sites.remakes(run)[0]
+    assert rig.run(run).site == "north"
