@@ -47,6 +47,7 @@ def settled(body: Mapping[str, Json], terms: JobTerms, path: Path, problems: lis
     resources = {**terms.defaults, **body.get("resources", {})}
     problems.extend(too_much(resources, terms, path))
     problems.extend(_too_long(body, terms, path))
+    problems.extend(_wrong_tasks(resources, terms, path))
     if "gpu" in body.get("options", ()) and not resources.get("gpus"):
         says = "it chooses a kind of GPU, and asks for none; add `gpus` to its `resources`"
         problems.append(Problem((*path, "options", "gpu"), says))
@@ -65,6 +66,16 @@ def too_much(resources: Mapping[str, Json], terms: JobTerms, path: Path) -> list
             says = f"{_amount(name, asked)} is more than a job may have on {terms.target}: {_amount(name, most)}"
             found.append(Problem((*path, "resources", name), says))
     return found
+
+
+def _wrong_tasks(resources: Mapping[str, Json], terms: JobTerms, path: Path) -> Iterator[Problem]:
+    """Yield what is wrong with the tasks of a job, its defaults included. Unless admins allow more, a node has one."""
+    place, nodes = (*path, "resources", "tasks"), resources.get("nodes") or 1
+    tasks = resources.get("tasks") or nodes
+    if tasks < nodes:
+        yield Problem(place, f"{nodes} nodes need as many tasks at least, and there are {tasks}")
+    elif tasks > nodes and "nodes" in terms.largest and "tasks" not in terms.largest:
+        yield Problem(place, f"{tasks} is more than a job may have on {terms.target}: 1 for each of its nodes")
 
 
 def _too_long(body: Mapping[str, Json], terms: JobTerms, path: Path) -> Iterator[Problem]:

@@ -131,8 +131,8 @@ class TargetFields(Written):
 
     @cached_property
     def most(self) -> dict[str, float]:
-        """The most that a job may have, without its time: one node and one task on it, unless admins allow more."""
-        return {"nodes": 1, "tasks": self.largest.nodes or 1} | amounts(self.largest)
+        """The most that a job may have, without its time: one node, unless admins allow more."""
+        return {"nodes": 1} | amounts(self.largest)
 
     @property
     def longest_s(self) -> float | None:

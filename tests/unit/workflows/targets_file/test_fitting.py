@@ -237,3 +237,11 @@ def test_a_parallel_job_that_its_target_cannot_honour_is_refused(job, says):
 def test_a_parallel_job_passes_where_admins_allow_it_or_say_nothing(described):
     job = {"argv": ["x"], "target": "hpc", "resources": {"nodes": 4, "tasks": "{{ params.n }}"}}
     assert planned(job, described, given={"n": "64"}).section["resources"] == {"nodes": 4, "tasks": 64}
+
+
+@pytest.mark.parametrize(
+    ("resources", "says"), [({"tasks": 8}, "1 for each of its nodes"), ({"tasks": 1}, "2 nodes need")]
+)
+def test_the_tasks_of_a_job_fit_the_nodes_that_it_gets(resources, says):
+    described = read_described({"targets": {"here": {"defaults": {"nodes": 2}, "largest": {"nodes": 8}}}})
+    assert says in refusals({"argv": ["x"], "resources": resources}, described)[0]

@@ -105,7 +105,7 @@ async def _tried(visit: Visit, *, job_within_s: float | None) -> AsyncIterator[F
     if settings.batch_system:
         async for finding in try_options(visit, usual, target.options):
             yield finding
-    elif target.options or target.most["tasks"] > 1:
+    elif target.options or max(target.largest.nodes or 1, target.largest.tasks or 1) > 1:
         says = f"it offers options, nodes or tasks on {name}, and this worker has no batch system"
         yield fault("targets file", says, "set WARRENER_BATCH_SYSTEM, or take them out of the file")
     async for finding in try_programs(visit, name, target, described):
