@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import shutil
+import socket
+import struct
 import subprocess
 from pathlib import Path
 
@@ -15,6 +17,7 @@ from ssh_servers import behind_ssh, shared_sshd
 from warrener.errors import Refused, TaskFailed, Unavailable
 from warrener.settings import Settings
 from warrener.ssh.hosts import SshHosts
+from warrener.ssh.trust import OfferedKey, pin
 from warrener_services.cli.doctor.jobs.visit import SURVEY
 from warrener_services.cli.fleet.host_keys import compare_and_pin
 from warrener_services.job_submission.place import JobsPlace
@@ -102,3 +105,21 @@ async def test_the_worker_of_an_account_logs_in_as_no_other_user(ssh: Path) -> N
     async with JobsPlace(behind_ssh(ssh.parent, target="hpc", account="no-such-user")) as place:
         with pytest.raises(Unavailable, match="refuses our login as no-such-user"):
             await log_in(place)
+
+
+async def test_a_host_that_resets_each_connection_gets_no_flood_either(ssh: Path) -> None:
+    def reset(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        writer.transport.abort()
+
+    async with await asyncio.start_server(reset, "127.0.0.1") as server:
+        hosts = SshHosts(ssh)
+        for says in ["cannot be reached"] * 10 + ["ends our connections again and again"]:
+            with pytest.raises(Unavailable, match=says):
+                await hosts.connection(server.sockets[0].getsockname())
+
+
+def test_other_hosts_of_a_line_stay_pinned(tmp_path: Path) -> None:
+    (tmp_path / "known_hosts").write_text("login1,dtn ssh-ed25519 old\n")
+    pin(tmp_path, OfferedKey("login1", "ssh-ed25519 new", "", ()))
+    assert (tmp_path / "known_hosts").read_text() == "dtn ssh-ed25519 old\nlogin1 ssh-ed25519 new\n"

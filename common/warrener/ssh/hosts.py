@@ -187,7 +187,7 @@ class SshHosts:
             why = f"{name} refuses our login{who}; {mend} to ~/.ssh/authorized_keys there"
             raise self._resting(host, _REST_S, why) from error
         except (OSError, ValueError, asyncssh.Error) as error:  # a ValueError is about a file of ours
-            if isinstance(error, asyncssh.Error):  # the host has spoken to us
+            if isinstance(error, asyncssh.Error | ConnectionResetError | BrokenPipeError):  # its sshd has heard us
                 self._pace(host)
             raise Unavailable(f"{name} cannot be reached: {plain_words(in_short(error))}") from error
 

@@ -49,14 +49,21 @@ async def offered_key(folder: Path, host: Host) -> OfferedKey:
 
 
 def pin(folder: Path, offered: OfferedKey) -> None:
-    """Let this key take the place of the host's earlier ones, which stay as comments. Raises OSError."""
-    lines = [f"# {line}" if _names(line, offered.name) else line for line in _lines(folder)]
+    """Let this key take the place of the host's earlier ones. Raises OSError."""
+    lines = [_without(line, offered.name) if _names(line, offered.name) else line for line in _lines(folder)]
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     known = (folder / "known_hosts").resolve()
     new = known.with_name(f".{known.name}.new")
     new.write_text("\n".join([*lines, f"{offered.name} {offered.key}", ""]), "utf-8", "surrogateescape")
     new.chmod(known.stat().st_mode if known.exists() else 0o644)
     new.replace(known)
+
+
+def _without(line: str, name: str) -> str:
+    """Return a line for the other hosts that it names; without any, as a comment."""
+    hosts, *key = line.split()
+    others = [one for one in hosts.split(",") if one != name and not one.startswith("|")]
+    return " ".join([",".join(others), *key]) if others else f"# {line}"
 
 
 def _lines(folder: Path) -> list[str]:
