@@ -1,12 +1,13 @@
 """Folders that keep copies of files by their SHA-256, between two water marks.
 
 Beyond the high mark, the files go whose last use is the longest ago, down to the low mark. A hard link to a file is a
-reference, which spares it. So is a name that begins with a dot, for a day after its last change: that file is arriving.
+reference, which spares it. So is a name that begins with a dot, for minutes after its last change: it is arriving.
 """
 
 from __future__ import annotations
 
 import os
+import stat
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -16,12 +17,18 @@ from warrener.files.regular import disk_time_s, entered
 LOW: Final = 0.8
 """The low mark, as a share of the high one."""
 _MOST_FILES: Final = 100_000
-_ARRIVES_WITHIN_S: Final = 86_400.0
+_ARRIVES_WITHIN_S: Final = 300.0
 
 
 def counted(size_bytes: int, most_bytes: int) -> int:
     """Return the room that a file counts for. Small ones count more, as sites bound the number of files, too."""
     return max(size_bytes, most_bytes // _MOST_FILES)
+
+
+def is_in_use(name: str, about: os.stat_result, now_s: float) -> bool:
+    """Tell whether a file of a cache has to stay; `now_s` is the time of its disk."""
+    is_arriving = name.startswith(".") and now_s - about.st_mtime < _ARRIVES_WITHIN_S
+    return is_arriving or (about.st_nlink > 1 and stat.S_ISREG(about.st_mode))
 
 
 def make_room(cache: Path, coming_bytes: int, most_bytes: int) -> int:
@@ -36,8 +43,7 @@ def make_room(cache: Path, coming_bytes: int, most_bytes: int) -> int:
         for about, name in sorted(there, key=lambda one: one[0].st_ctime_ns):
             if taken_bytes <= low_bytes:
                 break
-            is_arriving = name.startswith(".") and now_s - about.st_ctime < _ARRIVES_WITHIN_S
-            if about.st_nlink == 1 and not is_arriving:
+            if not is_in_use(name, about, now_s):
                 with suppress(OSError):
                     os.unlink(name, dir_fd=folder)
                     taken_bytes -= counted(about.st_size, most_bytes)

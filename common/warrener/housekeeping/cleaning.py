@@ -10,6 +10,7 @@ from itertools import islice
 from typing import Protocol
 
 from warrener.environments.uses import UNMARKED, unused, uses_folder
+from warrener.files.cache import is_in_use
 from warrener.files.regular import append_regular, disk_time_s, entered
 from warrener.files.removal import Measured, Step, empty_aside, measure, set_aside
 from warrener.files.site import Site
@@ -161,7 +162,14 @@ class Cleaning:
         """Return a kept file. It is unneeded since its last use."""
         self._places[name] = [(self._site.inputs, name)]
         taken = self._measured(self._places[name])
-        return FoundFolders("input", name, taken.size_bytes, max(0.0, self._looked_s - taken.changed_s))
+        unneeded_s = None if self._is_in_use(name) else max(0.0, self._looked_s - taken.changed_s)
+        return FoundFolders("input", name, taken.size_bytes, unneeded_s)
+
+    def _is_in_use(self, name: str) -> bool:
+        try:
+            return is_in_use(name, (self._site.inputs / name).lstat(), self._looked_s)
+        except OSError:
+            return False
 
     def _measured(self, places: Sequence[Place]) -> Measured:
         taken = Measured()
@@ -174,7 +182,7 @@ class Cleaning:
     def _set_aside(self, found: FoundFolders, ends: Mapping[RunId, KnownEnd]) -> bool:
         """Set a folder aside, unless it is needed again; raises OSError if it cannot go."""
         if found.what == "input":
-            return self._vanish(found.name)
+            return not self._is_in_use(found.name) and self._vanish(found.name)
         if found.what == "environment":
             used = self._used[found.name]
             if any(self._lives(run, ends, found) for run in used.uses):

@@ -44,6 +44,8 @@ from .own_folder import OwnFolder
 
 Tell = Callable[[str], None]
 """Takes a sentence for people about the files that a job waits for."""
+_ROUNDS = 4
+"""How often files are sent that vanish from the cache before their job has its copies."""
 _ROOM_S = 60.0
 """The longest pause before a full disk is asked again."""
 
@@ -123,8 +125,14 @@ class Carried:
                 await pauses.rest()
 
     async def _send(self, elsewhere: Elsewhere, order: Order, files: Sequence[JobFile], tell: Tell) -> None:
+        for _ in range(_ROUNDS):
+            if not (files := _with(await elsewhere.fill(self.folder_of(order.ref), files), files)):
+                return
+            await self._put(elsewhere, order, files, tell)
+        raise OSError("what has arrived there was changed at once")
+
+    async def _put(self, elsewhere: Elsewhere, order: Order, missing: Sequence[JobFile], tell: Tell) -> None:
         run, folder = self._site.run_folder(order.run, order.project), self.folder_of(order.ref)
-        missing = _with(await elsewhere.fill(folder, files), files)
         distinct = {file.sha256: file for file in missing}.values()
         before_bytes, whole = 0, binary_size_text(sum(file.size_bytes for file in distinct))
 
@@ -135,8 +143,6 @@ class Carried:
             async with held(partial(open_source, in_run(self._site.runs, run / file.name)), os.close) as opened:
                 await elsewhere.put(folder, file, opened, sent)
             before_bytes += file.size_bytes
-        if missing and await elsewhere.fill(folder, missing):
-            raise OSError("what has arrived there was changed at once")
 
 
 def _read(elsewhere: Elsewhere, folder: Path, file: JobFile, _start: int) -> AsyncIterator[bytes]:

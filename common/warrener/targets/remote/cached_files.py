@@ -3,6 +3,7 @@
     inputs/<sha256>               the cache: a file travels once, whatever runs need it, and whatever they call it
     inputs/.<name>.part           a file that is arriving
     work/<attempt>/held/<sha256>  a hard link, which keeps the file in the cache while the attempt is there
+    work/<attempt>/lock           taken while files are copied
     work/<attempt>/files/         the job works here, on copies of its own
 
 Each copy is checked, as jobs there may have changed the cache. The worker has every original, so the loss of a cached
@@ -11,16 +12,18 @@ file costs only time.
 
 from __future__ import annotations
 
+import fcntl
 import hashlib
 import os
 import shutil
+import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path, PurePosixPath
 from typing import Final
 
 from warrener.files.cache import counted, make_room
-from warrener.files.regular import entered, open_regular
+from warrener.files.regular import append_regular, entered, open_regular
 from warrener.files.removal import empty_aside, set_aside
 from warrener.files.trees import brought, described, found, is_full, make, parent
 from warrener.target import JobFile, NoRoom
@@ -38,23 +41,30 @@ class CachedFiles:
         self._cache, self._worker, self._most_bytes = cache, worker, most_bytes
         self._taken_bytes = most_bytes
         """An estimate, so that the cache is listed only when it may be full."""
+        self._promised: dict[Path, int] = {}
+        """The room of the attempts whose files are still to come."""
+        self._promising = threading.Lock()
 
     def fill(self, folder: Path, files: Sequence[JobFile]) -> list[str]:
         """Put files from the cache into a folder; return the digests of those that are missing, or damaged."""
-        with self._given_back_if_full(folder):
+        with self._given_back_if_full(folder), _alone_in(folder.parent):
+            if self._cache.with_name("attempts").joinpath(folder.parent.name).exists():
+                return []  # a question from before a cut: the job works here by now
             plain = [file for file in files if file.kind == "file"]
             sizes = {file.sha256: file.size_bytes for file in plain}
             there = {digest: self.arrived(folder, digest) for digest in sizes}
             coming = {digest: max(0, sizes[digest] - at) for digest, at in there.items() if at is not None}
             self._count(list(coming.values()))
-            self._ask_for_room(sum(coming.values()) + sum(file.size_bytes for file in plain))
+            self._ask_for_room(folder.parent, sum(coming.values()) + sum(file.size_bytes for file in plain))
             missing = set(coming)
             for file in files:
                 if file.kind != "file":
                     make(folder, file)
                 elif file.sha256 not in missing and not brought(self._cache, file.sha256, folder, file):
-                    self._discard(file.sha256)
+                    _discard(self._cache / file.sha256)
                     missing.add(file.sha256)
+        if not missing:
+            self._promised.pop(folder.parent, None)
         return sorted(missing)
 
     def arrived(self, folder: Path, sha256: str) -> int | None:
@@ -66,7 +76,7 @@ class CachedFiles:
             with open_regular(self._cache / self._part(sha256)) as part:
                 return os.fstat(part.fileno()).st_size
         except OSError:
-            self._discard(self._part(sha256))
+            _discard(self._cache / self._part(sha256))
             return 0
 
     def write(self, folder: Path, sha256: str, at: int, data: bytes) -> None:
@@ -103,6 +113,15 @@ class CachedFiles:
                     os.link(folder / file.name, file.sha256, dst_dir_fd=cache, follow_symlinks=False)
         return files
 
+    def remove(self, attempt: Path) -> None:
+        """Remove the own folder of an attempt, with its references."""
+        if attempt in self._promised:
+            with suppress(OSError), _alone_in(attempt):
+                pass
+        self._promised.pop(attempt, None)
+        with suppress(OSError):  # the site is cleaned now and then
+            _discard(attempt)
+
     def _count(self, sizes: Sequence[int]) -> None:
         """Note that files of these sizes are to come, and keep the cache below its high mark."""
         coming_bytes = sum(counted(size, self._most_bytes) for size in sizes)
@@ -111,13 +130,16 @@ class CachedFiles:
             with self._entered():
                 self._taken_bytes = make_room(self._cache, coming_bytes, self._most_bytes)
 
-    def _ask_for_room(self, coming_bytes: int) -> None:
-        """Raise NoRoom if so many bytes do not fit on the disk now, and another OSError if they never will."""
+    def _ask_for_room(self, attempt: Path, coming_bytes: int) -> None:
+        """Promise an attempt room; raises NoRoom if there is none now, and another OSError if there never will be."""
         disk, coming = shutil.disk_usage(self._cache.parent), binary_size_text(coming_bytes)
         if 0 < disk.total < coming_bytes:  # some file systems tell no size
             raise OSError(f"they need {coming} with their copies, and the disk has {binary_size_text(disk.total)}")
-        if disk.total and disk.free < coming_bytes:
-            raise NoRoom(f"{binary_size_text(disk.free)} are free there, {coming} are to come")
+        with self._promising:
+            free_bytes = max(0, disk.free - (0 if attempt in self._promised else sum(self._promised.copy().values())))
+            if disk.total and free_bytes < coming_bytes:
+                raise NoRoom(f"{binary_size_text(free_bytes)} are free there, {coming} are to come")
+            self._promised[attempt] = coming_bytes
 
     def _hold(self, folder: Path, name: str, sha256: str) -> None:
         """Spare a file of the cache while a folder is there. Not every file system has hard links."""
@@ -126,11 +148,6 @@ class CachedFiles:
                 if not os.path.samestat(os.lstat(sha256, dir_fd=held), (self._cache / name).lstat()):
                     os.unlink(sha256, dir_fd=held)  # it was damaged, and has come anew
             os.link(self._cache / name, sha256, dst_dir_fd=held, follow_symlinks=False)
-
-    def _discard(self, name: str) -> None:
-        """Remove whatever a job has put in the place of a file."""
-        if set_aside(self._cache, name):
-            empty_aside(self._cache, lambda: None)
 
     def _part(self, sha256: str) -> str:
         """Return the name of a file while it arrives: the same for all lives of a worker, and for no other worker."""
@@ -152,7 +169,7 @@ class CachedFiles:
                 raise
             with suppress(OSError):
                 make_room(self._cache, 0, 0)
-            remove(folder.parent)
+            self.remove(folder.parent)
             raise NoRoom("the disk or our quota is full there" if is_full(error) else str(error)) from error
 
 
@@ -163,8 +180,16 @@ def fetch(folder: Path, name: str, at: int, most: int) -> bytes:
         return file.read(most)
 
 
-def remove(folder: Path) -> None:
-    """Remove the own folder of an attempt."""
-    with suppress(OSError):  # the site is cleaned now and then
-        if set_aside(folder.parent, folder.name):
-            empty_aside(folder.parent, lambda: None)
+@contextmanager
+def _alone_in(attempt: Path) -> Iterator[None]:
+    """Wait until nothing else changes the folder of an attempt: a copy goes on after a cut, and after a cancel."""
+    with parent(attempt, "lock", create=True) as folder, os.fdopen(append_regular("lock", folder=folder), "ab") as lock:
+        with suppress(OSError):  # some file systems have no locks
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+def _discard(path: Path) -> None:
+    """Remove a file, or whatever a job has put in its place."""
+    if set_aside(path.parent, path.name):
+        empty_aside(path.parent, lambda: None)

@@ -23,7 +23,7 @@ from warrener.targets.local import LocalTarget
 from warrener.targets.record import RecordReader
 from warrener.targets.remote import wire
 from warrener.targets.remote.answering import answer_by
-from warrener.targets.remote.cached_files import CACHE_BYTES, CachedFiles, fetch, remove
+from warrener.targets.remote.cached_files import CACHE_BYTES, CachedFiles, fetch
 
 _PAGE_CHARACTERS = 4 * 1024 * 1024
 
@@ -89,7 +89,7 @@ class _Served:
         await self._target.forget(Started(wire.read_ref(ref), ""))
         attempt = self._target.folder_of(wire.read_ref(ref))
         if not await asyncio.to_thread(self._keeper.is_fenced):
-            await asyncio.to_thread(remove, attempt.parent.with_name("work") / attempt.name)
+            await asyncio.to_thread(self._files.remove, attempt.parent.with_name("work") / attempt.name)
 
     async def read(self, ref: list[Any], place: list[Any] | None, most: int) -> Any:
         reader = self._reader(ref, place)

@@ -40,6 +40,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 _SELDOM_S = 3600.0
+_FAR_S = 86_400.0
+"""How long another host may take for its cleaning; its disk may hang."""
 _OFTEN_S = 60.0
 _ANSWER_S = 10.0
 _LOOK_S = 0.2
@@ -80,7 +82,7 @@ class Housekeeper:
             await asyncio.sleep(self._every_s * self._rng.uniform(0.5, 1))
             try:
                 await (self.clean() if elsewhere is None else self.clean_elsewhere(elsewhere))
-            except (OSError, Unavailable) as error:
+            except Exception as error:  # noqa: BLE001 - another host may answer anything
                 where = str(self._site.root) if elsewhere is None else "the host of the jobs"
                 log.warning("the site is not cleaned this time", site=where, reason=str(error))
 
@@ -98,7 +100,8 @@ class Housekeeper:
         from warrener.housekeeping.far_cleaning import FarCleaning  # other workers start sooner without it
 
         with closing(await connect()) as channel:
-            return await _Pace().run(lambda pace: self._clean(FarCleaning(channel, self._asking(pace), pace.wait)))
+            cleaning = _Pace().run(lambda pace: self._clean(FarCleaning(channel, self._asking(pace), pace.wait)))
+            return await asyncio.wait_for(cleaning, _FAR_S)
 
     def _clean(self, cleaning: Cleaning | FarCleaning) -> list[Going]:
         try:
