@@ -137,6 +137,10 @@ class Postponed(NamedTuple):
     again_s: float
 
 
+FULL = Postponed("waits for room: the disk or our quota is full there; see `warrener targets clean`", 30.0)
+"""The answer of a cluster, or of a host behind SSH: no other worker has another disk for its jobs."""
+
+
 class Seen(NamedTuple):
     """A job that has not ended: it waits at the target (`reason` says for what), or runs."""
 

@@ -21,13 +21,14 @@ from batch_systems import QUICK, batch_target, shared_slurm
 from trials.servers.slurm import SlurmServer
 from waiting import until
 from warrener.ids import AttemptRef
-from warrener.target import CannotTell, Ended, Job, Lost, Postponed, Seen, Started
+from warrener.target import FULL, CannotTell, Ended, Job, Lost, Postponed, Seen, Started
 from warrener.targets.batch import member
 from warrener.targets.batch.reach import Here
 from warrener.targets.batch.system import Answer, Batch, Question
 from warrener.targets.batch.systems.slurm import Slurm
 from warrener.targets.batch.target import BatchTarget
 from warrener.targets.keepers import KeeperFolder
+from warrener.targets.local import LocalTarget
 
 GOES = "echo ran >> count; while [ ! -e go ]; do sleep 0.1; done; wc -l < count"
 
@@ -560,6 +561,18 @@ async def test_a_disk_that_is_full_after_the_submission_fails_nothing(slurm, job
     (small_disk / "fill").unlink()
     await target.end(started, "cancelled")
     assert isinstance(await end_of(target, started), Lost)
+
+
+@pytest.mark.parametrize("files", [{}, {"own": "text"}])
+@pytest.mark.parametrize("by_slurm", [True, False])
+async def test_a_job_elsewhere_waits_while_the_disk_is_full(slurm, small_disk, by_slurm, files) -> None:
+    plain = LocalTarget(small_disk / "attempts", keeper=KeeperFolder(small_disk / "keepers/hpc"))
+    target = batch_target(small_disk, slurm.env) if by_slurm else plain
+    work = Job(argv=["true"], folder=small_disk / "run", env=ENV, files=files)
+    fill(small_disk)
+    assert await target.start(REF, work, note="") == FULL
+    (small_disk / "fill").unlink()
+    assert (await end_of(target, await start(target, work))).exit_code == 0
 
 
 async def test_a_member_that_has_its_link_knows_it_though_nfs_denies_it(tmp_path, monkeypatch) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import stat
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -34,10 +35,7 @@ def is_in_use(name: str, about: os.stat_result, now_s: float) -> bool:
 def make_room(cache: Path, coming_bytes: int, most_bytes: int) -> int:
     """Remove files if so many more bytes would pass the high mark; return how many it has with them. Raises OSError."""
     with entered(cache) as folder:
-        now_s, there = disk_time_s(folder), []
-        for name in os.listdir(folder):  # noqa: PTH208 - a descriptor
-            with suppress(FileNotFoundError):  # it has just arrived, and has another name
-                there.append((os.stat(name, dir_fd=folder, follow_symlinks=False), name))
+        now_s, there = disk_time_s(folder), list(_listed(folder))
         taken_bytes = coming_bytes + sum(counted(about.st_size, most_bytes) for about, _ in there)
         low_bytes = most_bytes * (LOW if taken_bytes > most_bytes else 1)
         for about, name in sorted(there, key=lambda one: one[0].st_ctime_ns):
@@ -48,3 +46,17 @@ def make_room(cache: Path, coming_bytes: int, most_bytes: int) -> int:
                     os.unlink(name, dir_fd=folder)
                     taken_bytes -= counted(about.st_size, most_bytes)
     return taken_bytes
+
+
+def unused_bytes(cache: Path) -> int:
+    """Return how many bytes a cache could give back."""
+    with suppress(OSError), entered(cache) as folder:
+        now_s = disk_time_s(folder)
+        return sum(about.st_size for about, name in _listed(folder) if not is_in_use(name, about, now_s))
+    return 0
+
+
+def _listed(folder: int) -> Iterator[tuple[os.stat_result, str]]:
+    for name in os.listdir(folder):
+        with suppress(FileNotFoundError):  # it has just arrived, and has another name
+            yield os.stat(name, dir_fd=folder, follow_symlinks=False), name

@@ -142,8 +142,8 @@ def brought(source: Path, name: str, folder: Path, file: JobFile) -> bool:
 
 
 def is_full(error: Exception) -> bool:
-    """Tell whether an error says that a disk, or a quota, has no more room."""
-    return isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT)
+    """Tell whether an error, or its cause, says that a disk or a quota has no more room."""
+    return any(getattr(one, "errno", None) in (errno.ENOSPC, errno.EDQUOT) for one in (error, error.__cause__))
 
 
 def make(folder: Path, file: JobFile) -> None:

@@ -25,8 +25,9 @@ from typing import Literal
 import structlog
 
 from warrener.errors import Cause, Fenced, TaskFailed
+from warrener.files.trees import is_full
 from warrener.ids import AttemptRef
-from warrener.target import CannotTell, Ended, Job, Lost, Postponed, Recorded, Seen, Started, State
+from warrener.target import FULL, CannotTell, Ended, Job, Lost, Postponed, Recorded, Seen, Started, State
 from warrener.targets import attempt_folder as disk
 from warrener.targets.control_groups import ControlGroups
 from warrener.targets.keepers import AGAIN_S, KeeperFolder
@@ -71,6 +72,14 @@ class LocalTarget:
 
     async def start(self, ref: AttemptRef, job: Job, *, note: str) -> Started | Postponed:
         _refuse_what_needs_a_cluster(job)
+        try:
+            return await self._start(ref, job, note)
+        except TaskFailed as error:
+            if self._keeper is None or not is_full(error) or await asyncio.to_thread(self.folder_of(ref).exists):
+                raise
+            return FULL
+
+    async def _start(self, ref: AttemptRef, job: Job, note: str) -> Started | Postponed:
         folder = self.folder_of(ref)
         try:
             loop = asyncio.get_running_loop()

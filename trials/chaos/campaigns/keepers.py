@@ -53,7 +53,7 @@ class Crew:
     def __init__(self, folder: Path, size: int = 3, slurm: SlurmServer | None = None) -> None:
         settings = {"WARRENER_LEASE": f"{LEASE_S:g}s", "WARRENER_SHARD_LEASE": "4s", "WARRENER_ORDER_TIMEOUT": "15s"}
         settings["WARRENER_BATCH_SYSTEM"] = "slurm" if slurm else ""
-        login = {"SetEnv": f"SLURM_CONF={slurm.env['SLURM_CONF']}"} if slurm else {}
+        login: dict[str, Any] = {"SetEnv": f"SLURM_CONF={slurm.env['SLURM_CONF']}"} if slurm else {}
         self.place, self.size = folder / "there", size
         self.fleet = Fleet(folder / "fleet", settings={**settings, "PYTHONPATH": _PATH})
         self.sshd, self._folder = SshServer(folder / "sshd", **login), folder

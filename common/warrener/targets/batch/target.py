@@ -20,9 +20,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Literal
 
-from warrener.errors import Fenced
+from warrener.errors import Fenced, TaskFailed
+from warrener.files.trees import is_full
 from warrener.ids import AttemptRef
-from warrener.target import Ended, Job, Postponed, Recorded, Started, State
+from warrener.target import FULL, Ended, Job, Postponed, Recorded, Started, State
 from warrener.targets import attempt_folder as disk
 from warrener.targets.batch.budget import Sparing
 from warrener.targets.batch.folders import BatchFolders
@@ -82,6 +83,10 @@ class BatchTarget:
             begun = await self._starter.start(ref, job, note)
         except Fenced as error:
             begun = Postponed(str(error), AGAIN_S)
+        except TaskFailed as error:
+            if not is_full(error) or self._starter.members_of(ref):
+                raise
+            begun = FULL
         finally:
             known.is_starting = False
             if isinstance(begun, Started):

@@ -22,7 +22,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path, PurePosixPath
 from typing import Final
 
-from warrener.files.cache import counted, make_room
+from warrener.files.cache import counted, make_room, unused_bytes
 from warrener.files.regular import append_regular, entered, open_regular
 from warrener.files.removal import empty_aside, set_aside
 from warrener.files.trees import brought, described, found, is_full, make, parent
@@ -136,9 +136,11 @@ class CachedFiles:
         if 0 < disk.total < coming_bytes:  # some file systems tell no size
             raise OSError(f"they need {coming} with their copies, and the disk has {binary_size_text(disk.total)}")
         with self._promising:
-            free_bytes = max(0, disk.free - (0 if attempt in self._promised else sum(self._promised.copy().values())))
-            if disk.total and free_bytes < coming_bytes:
-                raise NoRoom(f"{binary_size_text(free_bytes)} are free there, {coming} are to come")
+            free_bytes = disk.free - (0 if attempt in self._promised else sum(self._promised.copy().values()))
+            if disk.total and coming_bytes and free_bytes < coming_bytes:
+                if free_bytes + unused_bytes(self._cache) < coming_bytes:
+                    raise NoRoom(f"{binary_size_text(max(0, free_bytes))} are free there, {coming} are to come")
+                make_room(self._cache, 0, 0)
             self._promised[attempt] = coming_bytes
 
     def _hold(self, folder: Path, name: str, sha256: str) -> None:
@@ -161,16 +163,19 @@ class CachedFiles:
 
     @contextmanager
     def _given_back_if_full(self, folder: Path) -> Iterator[None]:
-        """Empty the cache, and remove a folder, if there is no room: a job that waits must not hold any."""
+        """Remove a folder if there is no room: a job that waits must not hold any."""
         try:
             yield
+        except NoRoom:
+            self.remove(folder.parent)
+            raise
         except OSError as error:
-            if not isinstance(error, NoRoom) and not is_full(error):
+            if not is_full(error):
                 raise
             with suppress(OSError):
                 make_room(self._cache, 0, 0)
             self.remove(folder.parent)
-            raise NoRoom("the disk or our quota is full there" if is_full(error) else str(error)) from error
+            raise NoRoom("the disk or our quota is full there") from error
 
 
 def fetch(folder: Path, name: str, at: int, most: int) -> bytes:

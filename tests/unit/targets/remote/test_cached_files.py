@@ -79,11 +79,12 @@ def test_the_half_file_of_a_cancelled_job_gives_way_after_some_minutes(small_dis
     cache = CachedFiles(small_disk / "inputs", "hpc", 10**9)
     cache.write(small_disk / "cancelled/files", "0" * 64, 0, bytes(800_000))
     (part,) = small_disk.glob("inputs/.*")
-    for idle_s, stays in ((0, True), (600, False)):
-        os.utime(part, (0, part.stat().st_mtime - idle_s))
-        with pytest.raises(NoRoom):
-            bring(cache, small_disk / "job", bytes(200_000))
-        assert part.exists() == stays
+    bring(cache, small_disk / "earlier", b"too small to help")
+    cache.remove(small_disk / "earlier")
+    with pytest.raises(NoRoom):
+        bring(cache, small_disk / "job", bytes(200_000))
+    assert len(list(small_disk.glob("inputs/*"))) == 2
+    os.utime(part, (0, part.stat().st_mtime - 600))
     assert bring(cache, small_disk / "job", bytes(200_000))
 
 
