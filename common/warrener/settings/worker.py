@@ -16,7 +16,7 @@ from warrener.rules.retries import PositiveDuration
 from warrener.settings.common import CommonSettings
 from warrener.settings.texts import Listed, Name
 
-_FOLDER_ON_A_HOST = re.compile(r"ssh://([A-Za-z0-9._-]+@)?[A-Za-z0-9._-]+(:[0-9]{1,5})?/(?!~)\S+")
+_FOLDER_ON_A_HOST = re.compile(r"ssh://([A-Za-z0-9._-]+@)?[A-Za-z0-9._-]+(:(?P<port>[0-9]{1,5}))?/(?!~)\S+")
 
 
 class WorkerSettings(CommonSettings):
@@ -86,7 +86,8 @@ class WorkerSettings(CommonSettings):
     @field_validator("jobs_at")
     @classmethod
     def _is_a_folder_on_a_host(cls, text: str) -> str:
-        if text and not _FOLDER_ON_A_HOST.fullmatch(text):
+        found = _FOLDER_ON_A_HOST.fullmatch(text)
+        if text and not (found and 0 < int(found["port"] or 22) < 2**16):
             raise ValueError(
                 "write ssh://HOST/FOLDER or ssh://USER@HOST:PORT/FOLDER, with the whole path of the folder"
             )

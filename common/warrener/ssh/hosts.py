@@ -165,10 +165,8 @@ class SshHosts:
         import asyncssh  # it takes long to import, and few workers need it
 
         name, port = host
-        known_hosts, trust = (
-            self._folder / "known_hosts",
-            f"`warrener targets trust {name}{f':{port}' if port else ''}`",
-        )
+        named = f"{name}:{port}" if port else name
+        known_hosts, trust = self._folder / "known_hosts", f"`warrener targets trust {named}`"
         if not known_hosts.is_file():
             raise Unavailable(f"no SSH host is known to this worker: {known_hosts} is missing; {trust} writes it")
         try:
@@ -189,7 +187,7 @@ class SshHosts:
         except (OSError, ValueError, asyncssh.Error) as error:  # a ValueError is about a file of ours
             if isinstance(error, asyncssh.Error | ConnectionResetError | BrokenPipeError):  # its sshd has heard us
                 self._pace(host)
-            raise Unavailable(f"{name} cannot be reached: {plain_words(in_short(error))}") from error
+            raise Unavailable(f"{named} cannot be reached: {plain_words(in_short(error))}") from error
 
     def _keys(self) -> list[str]:
         """Return the keys that need no passphrase, for nobody is there to type one."""

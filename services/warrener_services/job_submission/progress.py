@@ -64,9 +64,9 @@ class JobProgress:
         while True:
             try:
                 found = await read_apart(read)
-            except Unavailable as error:
+            except Unavailable:
                 since = since or datetime.now(UTC)
-                self.wait_for(f"its host cannot be asked since {since:%H:%M} UTC, and the job goes on: {error}")
+                self.wait_for(f"its host cannot be asked since {since:%H:%M} UTC; the job goes on there")
                 await asyncio.sleep(_EVERY_S)
             else:
                 self.wait_for(None)

@@ -66,6 +66,7 @@ def test_what_is_given_wins(monkeypatch: pytest.MonkeyPatch) -> None:
         ("STATE", ""),
         ("JOBS_AT", "hpc:/scratch"),
         ("JOBS_AT", "ssh://ada:password@hpc/scratch"),
+        ("JOBS_AT", "ssh://hpc:99999/scratch"),
         ("JOBS_AT", "ssh://hpc"),
         ("JOBS_AT", "ssh://hpc/~/jobs"),
         ("BATCH_OPTIONS", "partition=long"),

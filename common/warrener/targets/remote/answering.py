@@ -58,6 +58,7 @@ async def _answer(act: Callable[..., Awaitable[Any]], question: dict[str, Any], 
     except NoRoom as error:
         answer = {"no_room": str(error)}
     except Exception as error:  # noqa: BLE001 - told over there
-        answer = {"broke": f"{type(error).__name__}: {error}", "os_error": isinstance(error, OSError)}
+        is_plain = isinstance(error, OSError)
+        answer = {"broke": str(error) if is_plain else f"{type(error).__name__}: {error}", "os_error": is_plain}
     writer.write(wire.frame({"id": question["id"], **answer}))
     await writer.drain()

@@ -81,7 +81,7 @@ class Channel:
                     word = await self._word()
         except Exception as error:
             self.close()
-            raise Unavailable("Python 3.11 or newer does not answer there") from error
+            raise Unavailable("Python 3.11 or newer does not answer there; WARRENER_JOBS_PYTHON names it") from error
         if word != "ready":
             self.close()
             old, why = word.removeprefix("old "), word.removeprefix("broken ")

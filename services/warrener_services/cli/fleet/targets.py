@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -102,6 +103,8 @@ def list_targets(*, as_json: AsJson = False) -> None:
                 for name in _names(described)]  # fmt: skip
         show_table(("TARGET", "AT MOST", "OPTIONS", "PROGRAMS"), rows)
         say_aside(f"version {found.version}, by {found.by} {ago(found.at)}")
+    for name in (name for name, target in described.targets.items() if target.accounts):
+        say(f"{name} has an account for each owner; `warrener targets show {name}` lists them")
     for name, why in found.paused.items():
         say(f"{name} is paused {why}")
 
@@ -197,6 +200,8 @@ def check(
         within_s = read_duration(wait).total_seconds()
     except ValueError as error:
         raise Refused(f"--wait: {error}") from None
+    for number in (signal.SIGHUP, signal.SIGTERM):  # like Ctrl-C, so that the job is taken back
+        signal.signal(number, lambda *_: signal.raise_signal(signal.SIGINT))
     found = looks.check(_settings_of(name), job_within_s=within_s if job else None)
     raise typer.Exit(1 if report(found, as_json=as_json) else 0)
 

@@ -84,4 +84,6 @@ async def try_programs(visit: Visit, name: str, target: TargetFields, described:
                 yield well("program", f"{program} is there")
             else:
                 mend = f"correct programs.{program}.{name} in the targets file, unless only the nodes have it"
+                if "module: command not found" in answer.err:
+                    mend = f"jobs have no login shell: add `source /etc/profile` to targets.{name}.init"
                 yield fault("program", f"{program}: {complaint(answer)}", mend)

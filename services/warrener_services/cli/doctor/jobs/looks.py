@@ -65,7 +65,7 @@ async def _visited(settings: Settings, further: _Further | None) -> AsyncIterato
         except Unavailable as error:
             yield fault(ABOUT, str(error), "see docs/operating/clusters.md")
         except OSError as error:
-            yield fault(ABOUT, str(error), f"let our user write to {place.site.root}")
+            yield fault(ABOUT, str(error), f"let our user write to {place.site.root}, or make room there")
 
 
 async def _seen(visit: Visit, noise_bytes: int) -> AsyncIterator[Finding]:
