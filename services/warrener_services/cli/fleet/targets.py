@@ -175,11 +175,12 @@ def trust(
     name: Annotated[str, typer.Argument(metavar="[NAME]", help="This worker's target, or any HOST or HOST:PORT.")] = "",
     *,
     fingerprint: Annotated[str, typer.Option(metavar="SHA256:…", help="Pin it if it is this one; do not ask.")] = "",
+    as_json: AsJson = False,
 ) -> None:
     """Show the key of an SSH host, and pin it for this worker once you have compared it."""
     from .host_keys import compare_and_pin
 
-    compare_and_pin(_settings_of(None), name, fingerprint)
+    compare_and_pin(_settings_of(None), name, fingerprint, as_json=as_json)
 
 
 @targets.command("check")
