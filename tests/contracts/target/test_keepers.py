@@ -77,8 +77,8 @@ async def test_files_of_a_worker_whose_name_was_taken_are_refused(tmp_path: Path
     assert await later.take(2)
     with (tmp_path / "data").open() as file, pytest.raises(TimeoutError):
         async with asyncio.timeout(1):  # its end is near, and no failure of the job
-            await earlier.put(tmp_path / "run", JobFile("data", "file", 0o600, 4), file.fileno())
-    assert not (tmp_path / "run").exists()
+            await earlier.put(tmp_path / "run/files", JobFile("data", "file", 0o600, 4, "0" * 64), file.fileno(), print)
+    assert not [*tmp_path.glob("run"), *tmp_path.glob("site/inputs")]
     await close_hosts()
 
 
