@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 from collections.abc import Callable, Coroutine, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
@@ -33,7 +34,7 @@ from .job_log import JobLog
 from .launch import clean_surroundings, make_job
 from .outcome import output_of
 from .parts import decide
-from .progress import JobProgress, read_apart, tell_wait
+from .progress import JobProgress, tell_wait
 from .redaction import Redaction
 from .setup import with_reason
 from .watch import Watch
@@ -79,6 +80,8 @@ class JobPerformer:
         self._started: dict[AttemptRef, Started] = {}
         self._redactions: dict[AttemptRef, Redaction] = {}
         self._whole_logs = WholeLogs(site.printed, keep_logs)
+        self._readers = None if runs is None else ThreadPoolExecutor(thread_name_prefix="reading")
+        """Readers of another host may wait for a login, which needs one of the common threads."""
 
     async def perform(self, assignment: Assignment) -> Json:
         try:
@@ -103,7 +106,7 @@ class JobPerformer:
         job = replace(job, argv=(), env={}, secrets={}, files={})  # thousands may wait at their target for days
         recorded = self._target.recorded(started)
         printed = JobLog(recorded, assignment, redaction)
-        progress = JobProgress(recorded, assignment, redaction)
+        progress = JobProgress(recorded, assignment, redaction, self._readers)
         try:
             _heed_stop(assignment)
             ended = await self._follow(started, printed, progress)
@@ -242,7 +245,8 @@ class JobPerformer:
     async def _keep_log(self, started: Started) -> None:
         recorded, redaction = self._target.recorded(started), self._redactions[started.ref]
         try:
-            await read_apart(partial(self._whole_logs.keep, started.ref, recorded, redaction))
+            keep = partial(self._whole_logs.keep, started.ref, recorded, redaction)
+            await asyncio.get_running_loop().run_in_executor(self._readers, keep)
         except (OSError, Unavailable) as error:
             log.warning("the whole log of a job cannot be kept", attempt=str(started.ref), error=str(error))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Executor
 from datetime import UTC, datetime
 from typing import Final, TypeVar
 
@@ -18,12 +18,6 @@ from .redaction import Redaction
 
 T = TypeVar("T")
 _EVERY_S: Final = 2.0
-_READERS: Final = ThreadPoolExecutor(thread_name_prefix="reading")
-
-
-async def read_apart(read: Callable[[], T]) -> T:
-    """Read from the place of a job, in none of the common threads: a reader may wait for a login, which needs those."""
-    return await asyncio.get_running_loop().run_in_executor(_READERS, read)
 
 
 def tell_wait(assignment: Assignment, reason: str) -> None:
@@ -37,8 +31,11 @@ class JobProgress:
     Read it in threads: the file lies on a disk that may hang.
     """
 
-    def __init__(self, recorded: Recorded, assignment: Assignment, redaction: Redaction) -> None:
+    def __init__(
+        self, recorded: Recorded, assignment: Assignment, redaction: Redaction, readers: Executor | None = None
+    ) -> None:
         self._recorded, self._assignment, self._redaction = recorded, assignment, redaction
+        self._readers = readers
         self._next_s = 0.0
         self._line = self._read = ""
         self._waits = assignment.progress is not None  # for its inputs, or for a target that took no jobs
@@ -63,7 +60,7 @@ class JobProgress:
         since = None
         while True:
             try:
-                found = await read_apart(read)
+                found = await asyncio.get_running_loop().run_in_executor(self._readers, read)
             except Unavailable:
                 since = since or datetime.now(UTC)
                 self.wait_for(f"its host cannot be asked since {since:%H:%M} UTC; the job goes on there")
