@@ -303,7 +303,10 @@ class Elsewhere(Protocol):
     """
 
     async def fill(self, folder: PurePath, files: Sequence[JobFile]) -> Collection[str]:
-        """Put files from the cache into a folder, each checked; return the digests of those that it does not have."""
+        """Put files from the cache into a folder, each checked; return the digests of those that it does not have.
+
+        The folder is complete only after a call that returns none.
+        """
         ...
 
     async def put(self, folder: PurePath, file: JobFile, source: int, sent: Callable[[int], None]) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 import subprocess
 from collections import Counter
 from collections.abc import AsyncIterator
@@ -209,3 +210,17 @@ async def test_readers_leave_the_threads_free_that_a_new_login_needs(
 
     monkeypatch.setattr(Channel, "ask", cutting)
     assert await asyncio.wait_for(worker.performer.perform(worker.assignment()), 45) == {"exit_code": 0}
+
+
+async def test_a_job_has_all_inputs_though_its_folder_was_given_back_unheard(worker: Worker) -> None:
+    there = Site("there", worker.folder / "there")
+    carried, (first, second) = (
+        Carried(worker.target, worker.site, there),
+        (worker.assignment(attempt=n) for n in (1, 2)),
+    )
+    for name in ("cached", "new"):
+        (worker.run_folder / name).write_text(name)
+    await carried.bring(first.order, ["cached"])
+    folder = carried.folder_of(second.ref)
+    await carried.bring(second.order, ["cached", "new"], lambda _: shutil.rmtree(folder.parent))
+    assert sorted(path.name for path in folder.iterdir()) == ["cached", "new"]

@@ -125,10 +125,10 @@ class Carried:
                 await pauses.rest()
 
     async def _send(self, elsewhere: Elsewhere, order: Order, files: Sequence[JobFile], tell: Tell) -> None:
-        for _ in range(_ROUNDS):
-            if not (files := _with(await elsewhere.fill(self.folder_of(order.ref), files), files)):
+        for _ in range(_ROUNDS):  # each asks for all files: a cut may have hidden that the folder was given back
+            if not (missing := _with(await elsewhere.fill(self.folder_of(order.ref), files), files)):
                 return
-            await self._put(elsewhere, order, files, tell)
+            await self._put(elsewhere, order, missing, tell)
         raise OSError("what has arrived there was changed at once")
 
     async def _put(self, elsewhere: Elsewhere, order: Order, missing: Sequence[JobFile], tell: Tell) -> None:

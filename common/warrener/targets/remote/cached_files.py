@@ -56,7 +56,9 @@ class CachedFiles:
             coming = {digest: max(0, sizes[digest] - at) for digest, at in there.items() if at is not None}
             self._count(list(coming.values()))
             self._ask_for_room(folder.parent, sum(coming.values()) + sum(file.size_bytes for file in plain))
-            missing = set(coming)
+            if coming:
+                return sorted(coming)
+            missing: set[str] = set()
             for file in files:
                 if file.kind != "file":
                     make(folder, file)
