@@ -20,7 +20,7 @@ from warrener.targets.batch.folders import Attempt, BatchFolders, KeptBatch
 from warrener.targets.batch.queue import BatchQueue
 from warrener.targets.batch.signs import keep_verdict, read_signs
 from warrener.targets.batch.submitting import AS_USUAL, Present, Submitter
-from warrener.targets.batch.system import Answer, Batch, Question, Wait
+from warrener.targets.batch.system import Answer, Batch, Doubt, Question, Wait
 from warrener.targets.batch.systems.slurm import Slurm
 
 HEADER = "JOBID|STATE|REASON|NODELIST|NAME\n"
@@ -255,3 +255,12 @@ def test_bad_nodes_are_few_and_forgotten_after_some_hours() -> None:
     assert nodes.of(TaskRef(task.run, 2)) == []
     now_s[0] = 7 * 3600.0
     assert nodes.of(task) == []
+
+
+@pytest.mark.parametrize("says", [
+    "Transport endpoint is not connected", "Broken pipe", "Message receive failure", "Unexpected missing socket error",
+    "Unable to contact slurm controller (receive failure)",
+])  # fmt: skip
+def test_a_submission_whose_connection_breaks_is_in_doubt(says: str) -> None:
+    question = Slurm().submit(Batch("wr", Path("/batch"), 1, "true"))
+    assert isinstance(question.read(Answer(1, err=f"sbatch: error: Batch job submission failed: {says}")), Doubt)

@@ -78,8 +78,11 @@ TAKES_NONE_NOW: Final = re.compile(
 )
 """Refusals of `sbatch` that end by themselves, or by the hand of an admin: the job is not to blame."""
 
-IN_DOUBT: Final = re.compile(r"Socket timed out|Connection reset|Zero Bytes were transmitted|Unexpected message")
-"""Complaints of `sbatch` after which the job may run all the same."""
+IN_DOUBT: Final = re.compile(
+    r"Socket timed out|Connection (?:reset|timed out)|Zero Bytes were transmitted|Unexpected (?:message|missing socket)"
+    r"|Transport endpoint|Broken pipe|(?:send|receive|shutdown|Communication connection) failure|Insane message"
+)
+"""Complaints of `sbatch` after which the job may run all the same: its connection has broken."""
 
 WANTS_FEWER: Final = re.compile(r"rate.?limit", re.IGNORECASE)
 """Words of a controller that gets too many requests: in an error, or in the notes of a command that has waited."""
