@@ -38,7 +38,7 @@ def make_room(cache: Path, coming_bytes: int, most_bytes: int) -> int:
         now_s, there = disk_time_s(folder), list(_listed(folder))
         taken_bytes = coming_bytes + sum(counted(about.st_size, most_bytes) for about, _ in there)
         low_bytes = most_bytes * (LOW if taken_bytes > most_bytes else 1)
-        for about, name in sorted(there, key=lambda one: one[0].st_ctime_ns):
+        for about, name in sorted(there, key=lambda one: (one[0].st_ctime_ns, one[0].st_mtime_ns)):
             if taken_bytes <= low_bytes:
                 break
             if not is_in_use(name, about, now_s):
