@@ -1,7 +1,7 @@
 """The files that a job names: its inputs are there before it begins, and its outputs appear once it has succeeded.
 
 Such a job works in a folder of its own, with copies of its inputs, so whatever it does to them harms nobody. Its
-outputs move into the run's folder together, as `own_folder.py` says. A target elsewhere gets the files that it does not
+outputs move into the run's folder together, as `OwnFolder` says. A target elsewhere gets the files that it does not
 have yet, and of the outputs only what is new travels back. Each file is checked by its SHA-256.
 """
 
@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 
 from warrener.errors import Cause, TaskFailed
+from warrener.files.own_folder import OwnFolder
 from warrener.files.site import Site
 from warrener.files.threads import held, in_thread
 from warrener.files.trees import (
@@ -33,14 +34,13 @@ from warrener.files.trees import (
 from warrener.ids import AttemptRef
 from warrener.messages.orders import Order
 from warrener.patience import Pauses
+from warrener.runtime.crash import crash_point
 from warrener.target import Elsewhere, JobFile, NoRoom, Target
 from warrener.transfer import Source
 from warrener.transfers.arrival import receive
 from warrener.transfers.file import in_run
 from warrener.transfers.paths import open_source
 from warrener.values.sizes import binary_size_text
-
-from .own_folder import OwnFolder
 
 Tell = Callable[[str], None]
 """Takes a sentence for people about the files that a job waits for."""
@@ -101,7 +101,7 @@ class Carried:
         """Let the outputs be in the run's folder; raises TaskFailed if one is missing."""
         own, run = OwnFolder(self._site.work, order.ref), self._site.run_folder(order.run, order.project)
         with _told("its outputs cannot be moved into the run's folder"):
-            await asyncio.to_thread(own.move_outputs, names, run)
+            await asyncio.to_thread(own.move_outputs, names, run, partial(crash_point, "worker.moved-output"))
 
     async def undo(self, order: Order) -> None:
         """Leave nothing in the run's folder of outputs that an earlier life of the worker has moved in part."""

@@ -17,7 +17,7 @@ import json
 import os
 import re
 import secrets
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -27,7 +27,6 @@ from warrener.files.regular import entered, read_regular, replace_regular
 from warrener.files.removal import empty_aside, set_aside
 from warrener.files.trees import found, matching, parent, set_mode
 from warrener.ids import AttemptRef
-from warrener.runtime.crash import crash_point
 
 _LOST = "lost-"
 _FOLDER = re.compile(rf"(?:{_LOST})?([0-9a-z]{{16}}-\d+)-(\d+)")
@@ -46,11 +45,11 @@ class OwnFolder:
 
     def __init__(self, work: Path, ref: AttemptRef) -> None:
         self._work, self._ref = work, ref
-        self._folder = work / ref.file_name
+        self.folder = work / ref.file_name
 
     @property
     def files(self) -> Path:
-        return self._folder / "files"
+        return self.folder / "files"
 
     def begin(self, run: Path) -> None:
         """Make it, and undo what earlier attempts of the task have left half done.
@@ -61,7 +60,7 @@ class OwnFolder:
         task = f"{self._ref.run}-{self._ref.n}"
         others = [match for match in map(_FOLDER.fullmatch, os.listdir(self._work)) if match and match[1] == task]  # noqa: PTH208
         if any(int(other[2]) > self._ref.attempt for other in others):
-            raise _superseded()
+            raise superseded()
         for other in others:
             lost = self._work / f"{_LOST}{other[1]}-{other[2]}"
             if other[0] != lost.name:
@@ -74,33 +73,33 @@ class OwnFolder:
     @property
     def is_moving(self) -> bool:
         """Whether outputs have begun to move."""
-        return _moving(self._folder) is not None
+        return _moving(self.folder) is not None
 
-    def move_outputs(self, names: Sequence[str], run: Path) -> None:
-        """Move the outputs with these names into the run's folder, or go on with that.
+    def move_outputs(self, names: Sequence[str], run: Path, moved: Callable[[], None] = lambda: None) -> None:
+        """Move the outputs with these names into the run's folder, or go on with that; `moved` hears of each.
 
         Raises TaskFailed if one is missing, or if another attempt has begun.
         """
-        moving = _moving(self._folder) or self._begin_to_move(names, run)
+        moving = _moving(self.folder) or self._begin_to_move(names, run)
         for number, name in enumerate(moving.names):
-            _move(self._folder, number, name, run)
-            crash_point("worker.moved-output")
-        if not self._folder.exists():
-            raise _superseded()
+            _move(self.folder, number, name, run)
+            moved()
+        if not self.folder.exists():
+            raise superseded()
 
     def undo(self, run: Path) -> None:
         """Take back outputs that have moved if others have not, and let what was there before be there again."""
-        _undo(self._folder, run)
+        _undo(self.folder, run)
 
     def remove(self) -> None:
         """Remove it, and what others have left, perhaps millions of files. The outputs stay in the run's folder."""
-        if self._folder.exists():
-            set_aside(self._work, self._folder.name)
+        if self.folder.exists():
+            set_aside(self._work, self.folder.name)
             empty_aside(self._work, lambda: None)
 
     def _begin_to_move(self, names: Sequence[str], run: Path) -> _Moving:
-        if not self._folder.exists():
-            raise _superseded()
+        if not self.folder.exists():
+            raise superseded()
         for name in names:
             if not matching(self.files, name):
                 raise TaskFailed(Cause.ERROR, f"it has succeeded, but its output {name} is not there")
@@ -110,8 +109,8 @@ class OwnFolder:
         tops = [name for name in files if not any(str(above) in files for above in Path(name).parents)]
         above = {str(folder) for name in tops for folder in Path(name).parents} - {"."}
         moving = _Moving(tops, sorted(name for name in above if not os.path.lexists(run / name)))
-        (self._folder / "before").mkdir(exist_ok=True)
-        with entered(self._folder) as inside:
+        (self.folder / "before").mkdir(exist_ok=True)
+        with entered(self.folder) as inside:
             replace_regular(inside, "outputs", json.dumps(moving).encode(), sync=True)
         return moving
 
@@ -155,5 +154,6 @@ def _undo(folder: Path, run: Path) -> None:
     (folder / "outputs").unlink(missing_ok=True)
 
 
-def _superseded() -> TaskFailed:
+def superseded() -> TaskFailed:
+    """Return the error of an attempt whose own folder was taken away."""
     return TaskFailed(Cause.LOST, "another attempt of the task has begun, and this one changes nothing any more")

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from warrener.errors import Cause, TaskFailed
+from warrener.files.own_folder import OwnFolder, _move
 from warrener.ids import AttemptRef, RunId
-from warrener_services.job_submission.own_folder import OwnFolder, _move
 
 RUN = RunId("0123456789abcdef")
 STEPS = ("rename", "mkdir", "rmdir", "unlink")
