@@ -1921,6 +1921,11 @@ components:
           minimum: 0
           title: Seq
           type: integer
+        run_site:
+          anyOf:
+          - $ref: '#/components/schemas/RunSite'
+          - type: 'null'
+          default: null
       required:
       - run
       - n
@@ -2596,6 +2601,11 @@ components:
           maxLength: 110
           title: Progress
           type: string
+        run_site:
+          anyOf:
+          - $ref: '#/components/schemas/RunSite'
+          - type: 'null'
+          default: null
       required:
       - run
       - n
@@ -3016,6 +3026,30 @@ components:
       required:
       - key
       title: RunRequest
+      type: object
+    RunSite:
+      description: The site with the folder of a run, for a job that is a guest at another one.
+      properties:
+        name:
+          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          title: Name
+          type: string
+        folder:
+          default: ''
+          pattern: ^[0-9a-z]{0,32}$
+          title: Folder
+          type: string
+        patience_s:
+          anyOf:
+          - maximum: 1000000000.0
+            minimum: 0
+            type: number
+          - type: 'null'
+          default: null
+          title: Patience S
+      required:
+      - name
+      title: RunSite
       type: object
     Severity:
       description: The urgency of an alert. Quiet hours hold back all but critical ones.

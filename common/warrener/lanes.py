@@ -5,6 +5,7 @@ the app `plots`, and `worker.w1` that of one worker. Where owners have accounts 
 jobs for the account `ada`.
 
 Ready tasks with the same limits stand in a line of their own: `licence@job` has the jobs with the limit `licence`.
+So do those that name a site: `job/west`.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ OF_ACCOUNT = "--"
 
 _APP, _WORKER = "call.", "worker."
 BOUND = frozenset(Lane(kind.value) for kind in SITE_BOUND)
-"""The lanes whose tasks of one run must share a file system. A target that a job names has files of its own."""
+"""The lanes whose tasks of one run must share a file system, unless they name a site."""
 
 
 def of_kind(kind: Kind, apps: Iterable[str] = ()) -> tuple[Lane, ...]:
@@ -85,15 +86,22 @@ def is_of_worker(lane: str) -> bool:
     return lane.startswith(_WORKER)
 
 
-def line_of(lane: Lane, limits: str) -> Lane:
-    """Return the line of a lane in which tasks with these limits stand while they are ready."""
+def line_of(lane: Lane, limits: str, site: str = "") -> Lane:
+    """Return the line of a lane in which tasks with these limits, and this site, stand while they are ready."""
+    lane = Lane(f"{lane}/{site}") if site else lane
     return Lane(f"{limits}@{lane}") if limits else lane
 
 
 @lru_cache(maxsize=4096)
 def lane_in(line: Lane) -> Lane:
     """Return the lane of a line."""
-    return Lane(line.rpartition("@")[2])
+    return Lane(line.rpartition("@")[2].partition("/")[0])
+
+
+@lru_cache(maxsize=4096)
+def site_in(line: str) -> str:
+    """Return the site that all tasks in a line name; empty for none."""
+    return line.rpartition("@")[2].partition("/")[2]
 
 
 def limits_in(line: str) -> str:

@@ -25,6 +25,16 @@ from warrener.values.instants import Instant
 from warrener.values.json_text import Json
 
 
+class RunSite(Part):
+    """The site with the folder of a run, for a job that is a guest at another one."""
+
+    name: NameText
+    folder: str = Field(default="", pattern=r"^[0-9a-z]{0,32}$")
+    """The end of the id of the site's folder, if that is known."""
+    patience_s: Seconds | None = None
+    """The attempt is lost once that site was out of reach for so long; None: it waits."""
+
+
 class Order(AttemptPart):
     """One task to do. `body` is the rendered section of its kind (see `warrener.workflows.definition`).
 
@@ -47,6 +57,8 @@ class Order(AttemptPart):
     """Whether the call runs in a process of its own, because workers died or fell silent with it."""
     progress: str = Field(default="", max_length=MOST_LINE)
     """How far the attempt before was, by its own words: a line as `warrener.rules.progress` reads it."""
+    run_site: RunSite | None = None
+    """No scheduler writes it: the worker keeps that of the grant here."""
 
 
 class Orders(Body):
@@ -67,6 +79,8 @@ class Grant(AttemptPart):
 
     token: Token
     seq: Serial
+    run_site: RunSite | None = None
+    """Set if the attempt is a guest. A run has no site before its first grant, so an order cannot say it."""
 
 
 class Refusal(AttemptPart):

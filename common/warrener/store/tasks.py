@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from typing import Protocol
 
 from warrener.ids import DEFAULT_PROJECT, AttemptRef, BootId, RunId, TaskRef, WorkerName
-from warrener.lanes import Lane, lane_in, limits_in, line_of
+from warrener.lanes import Lane, lane_in, limits_in, line_of, site_in
 from warrener.rules.retries import Failure, names_of
 from warrener.states import Move, State
 
@@ -20,7 +20,7 @@ Need = tuple[RunId, int, int, str | None]
 class TaskRow:
     """A task in the store; `stores/tables.py` explains the columns.
 
-    It is made with its line. `lane` is the lane of that, and `limits` names its limits.
+    It is made with its line. `lane` is the lane of that, `limits` names its limits, and `site` its own site.
     """
 
     run: RunId
@@ -59,17 +59,18 @@ class TaskRow:
     message: str | None = None
     output: str | None = None
     limits: str = field(default="", init=False)
+    site: str = field(default="", init=False)
     ref: TaskRef = field(init=False, repr=False)
 
     def __post_init__(self) -> None:
         self.ref = TaskRef(self.run, self.n)
-        if "@" in self.lane:
-            self.limits, self.lane = limits_in(self.lane), lane_in(self.lane)
+        if "@" in self.lane or "/" in self.lane:
+            self.limits, self.site, self.lane = limits_in(self.lane), site_in(self.lane), lane_in(self.lane)
 
     @property
     def line(self) -> Lane:
         """The line in which it stands while it is ready."""
-        return line_of(self.lane, self.limits)
+        return line_of(self.lane, self.limits, self.site)
 
     @property
     def attempt_ref(self) -> AttemptRef:
@@ -232,6 +233,10 @@ class Tasks(Protocol):
 
     def done_by_kind(self, runs: Collection[RunId], kinds: Collection[str]) -> set[RunId]:
         """Return those of the runs that have a succeeded task of one of these kinds."""
+        ...
+
+    def lines_of_run(self, run: RunId) -> set[Lane]:
+        """Return the lines of all tasks of a run."""
         ...
 
     def numbers_by_name(self, run: RunId, names: Collection[str]) -> dict[str, int]:

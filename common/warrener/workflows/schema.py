@@ -219,6 +219,7 @@ _TASK: Schema = {
     "decides": {
         "type": "boolean", "default": False, "description": "Its end is that of the run; only for tasks of finally.",
     },
+    "site": _text("The site where it works, if that is not the site of its run."),
     "group": _text("Its group: groups: at the top say how many of them go on at once."),
     "recovers": {
         "type": "boolean", "default": False,
@@ -237,6 +238,7 @@ _TOP: Schema = {
     "version": _text("A label of this version, in quotes.", maxLength=64),
     "description": _text("For people."),
     "params": _map({"$ref": "#/$defs/param"}, "Parameters: a default, or {type, default, required, description}."),
+    "site": _text("The site with the folder of the run; default: that of its first task."),
     "defaults": _object(_GENERAL, says="The defaults of all tasks."),
     "finally": {
         "type": "array", "items": {"type": "string"},

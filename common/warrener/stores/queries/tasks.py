@@ -185,6 +185,9 @@ class SqlTasks:
         done = query.where(tasks.c.state == State.SUCCEEDED, tasks.c.kind.in_(sorted(kinds)))
         return set(self._connection.scalars(done, given.bind((run,) for run in runs)))
 
+    def lines_of_run(self, run: RunId) -> set[Lane]:
+        return set(self._connection.scalars(select(tasks.c.lane).where(tasks.c.run == run).distinct()))
+
     def numbers_by_name(self, run: RunId, names: Collection[str]) -> dict[str, int]:
         query = select(tasks.c.name, tasks.c.n).where(tasks.c.run == run, tasks.c.name.in_(sorted(names)))
         if any("[" in name for name in names):  # only items are replaced, and ticks ask for other tasks

@@ -17,7 +17,7 @@ NOT_BUILT = {
         "schedule", "schedules", "concurrency", "datasets", "class", "requires", "prefer", "target", "awaits",
     ),
     "task": (
-        "requires", "prefer", "concurrency", "class", "schedule", "datasets", "produces", "target", "site",
+        "requires", "prefer", "concurrency", "class", "schedule", "datasets", "produces", "target",
         "pool", "wait", "gang", "preemptible", "awaits", "spread", "together", "cache",
     ),
     "env": ("image", "modules", "conda", "packages", "requirements_file"),

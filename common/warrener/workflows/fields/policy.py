@@ -51,6 +51,10 @@ class Policy(BaseModel):
     retry: Retry = Retry()
     on_lost: OnLost = "retry"
     on_site_lost: OnSiteLost = "wait"
+    run_site: str = ""
+    """The site that the workflow names for the folder of its run."""
+    portable: bool = False
+    """Whether it may be a guest: a job that names its files, and a site or a target."""
     once: bool = False
     """Whether a call must be claimed before it starts; env, stage and job always are."""
     join: Join = Join.ALL_SUCCEEDED
@@ -96,7 +100,7 @@ class Policy(BaseModel):
 
 _Word = Literal[
     "allow_failure", "recovers", "closes", "decides", "groups", "abort_on", "cleans", "cleaned", "outdated", "undoes",
-    "outlives", "repeats", "continue_exit", "adds",
+    "outlives", "repeats", "continue_exit", "adds", "portable",
 ]  # fmt: skip
 
 

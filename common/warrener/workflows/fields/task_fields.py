@@ -8,6 +8,7 @@ from typing import Annotated, Any
 from pydantic import BeforeValidator, Field, PlainValidator
 
 from warrener import lanes
+from warrener.ids import is_name
 from warrener.kinds import Kind
 from warrener.rules.joins import Join
 from warrener.rules.limits import LARGEST, MOST_LIMITS, NAME, Use
@@ -43,6 +44,15 @@ def _limits(value: Json) -> tuple[Use, ...]:
 
 
 Limits = Annotated[tuple[Use, ...], PlainValidator(_limits)]
+
+
+def _site(value: Json) -> str:
+    if not isinstance(value, str) or not is_name(value):
+        raise ValueError(f"expected the name of a site, as `warrener workers` shows it, got {show(value)}")
+    return value
+
+
+SiteName = Annotated[str, PlainValidator(_site)]
 
 
 class Defaults(Written):
@@ -90,6 +100,7 @@ class TaskFields(Defaults):
     """The fields of a task, besides its section."""
 
     needs: Any = ()
+    site: SiteName = ""
     join: Join = Join.ALL_SUCCEEDED
     when: Condition = True
     recovers: bool = Field(default=False, strict=True)

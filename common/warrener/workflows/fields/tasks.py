@@ -9,7 +9,7 @@ from datetime import timedelta
 from typing import Any
 
 from warrener import lanes
-from warrener.kinds import Kind
+from warrener.kinds import SITE_BOUND, Kind
 from warrener.rules.joins import EACH, Join
 from warrener.rules.limits import written
 from warrener.values.json_text import Json
@@ -37,6 +37,8 @@ _MOST_COMPARED = 10
 def read_defaults(fields: Mapping[str, Json], problems: list[Problem]) -> dict[str, Json]:
     """Read the defaults of all tasks."""
     kept = without_not_built(fields, "task", ("defaults",), problems)
+    if kept.pop("site", None) is not None:
+        problems.append(Problem(("defaults", "site"), "write the site of the run at the top, beside tasks:"))
     return kept if check_fields(Defaults, kept, ("defaults",), problems) else {}
 
 
@@ -134,7 +136,7 @@ class TaskReader:
             section, task = sections.with_time(section, task, path, says_timeout="timeout" in fields)
         if kind is Kind.WORKFLOW and "timeout" not in fields:
             task = task.model_copy(update={"timeout": None})  # the default is meant for one task, not for a whole run
-        lane = lanes.line_of(_lane(kind, section), written(task.limits))
+        lane = lanes.line_of(_lane(kind, section), written(task.limits), task.site)
         closes = name in self.closing
         if task.group is not None and self._is_misspelt(task.group):
             says = f"there is no group '{task.group[:80]}' in groups:"
@@ -205,6 +207,8 @@ def _asked(fields: dict[str, Json]) -> tuple[dict[str, Json], Json]:
 
 def _clashes(task: TaskFields, kind: Kind, *, closes: bool) -> Iterator[tuple[str, str]]:
     """Yield the fields that do not go together with others of their task, and why."""
+    if task.site and kind not in SITE_BOUND:
+        yield "site", "it goes with env, stage and job"
     if task.decides and not closes:
         yield "decides", "only a task of finally decides the outcome of its run"
     if task.for_each is not None and kind in _ONCE:
@@ -254,6 +258,7 @@ def _policy(task: TaskFields, section: Mapping[str, Json], *, closes: bool) -> P
         retry=task.retry,
         on_lost=task.on_lost,
         on_site_lost=task.on_site_lost,
+        portable=bool((task.site or section.get("target")) and (section.get("inputs") or section.get("outputs"))),
         once=section.get("once") is True,
         join=Join.NONE_FAILED if task.cleanup or task.undo else task.join,
         recovers=task.recovers,

@@ -16,7 +16,8 @@ from warrener.values.json_text import Json
 from warrener.values.problems import Problem
 from warrener.workflows.fields.checks import NameRule, Written, check_fields, check_name, without_not_built
 from warrener.workflows.fields.params import Param, read_params
-from warrener.workflows.fields.task_fields import WrittenTask
+from warrener.workflows.fields.sites import with_sites
+from warrener.workflows.fields.task_fields import SiteName, WrittenTask
 from warrener.workflows.fields.tasks import TaskReader, read_defaults
 
 if TYPE_CHECKING:
@@ -59,6 +60,7 @@ class WorkflowTop(Written):
     version: str = Field(default="", max_length=64)
     description: str = ""
     params: dict[str, Any] = Field(default={})
+    site: SiteName = ""
     defaults: dict[str, Any] = Field(default={})
     tasks: dict[str, Any]
     closing: tuple[str, ...] = Field(default=(), alias="finally", max_length=1_000)
@@ -101,12 +103,12 @@ def read(definition: Mapping[str, Json], problems: list[Problem]) -> WrittenWork
         groups[""] = header.max_parallel
     defaults = read_defaults(header.defaults, problems)
     reader = TaskReader(defaults, header.tasks, problems, frozenset(header.closing), groups)
-    tasks = tuple(reader.read(name) for name in header.tasks)
+    tasks = with_sites(tuple(reader.read(name) for name in header.tasks), header.site, header.tasks, problems)
     if sum(task.policy.adds for task in tasks) > MAX_ADDING:
         says = f"more than {MAX_ADDING} tasks add others, and each time the whole workflow is read again"
         problems.append(Problem(("tasks",), f"{says}; let one task add them all"))
     if len({task.lane for task in tasks}) > MAX_LINES:
-        says = f"its tasks stand in more than {MAX_LINES:,} lines: let more of them share their limits, target and app"
+        says = f"its tasks stand in more than {MAX_LINES:,} lines: let more share their limits, site, target and app"
         problems.append(Problem(("tasks",), says))
     on_failure = None if header.on_failure == "continue" else header.on_failure
     return WrittenWorkflow(header.workflow, header.version, params, tasks, header.closing, on_failure, groups)

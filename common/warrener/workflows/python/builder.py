@@ -77,6 +77,7 @@ class Task:
     abort_on: Mapping[str, Any] | None = None
     decides: bool | None = None
     group: str | None = None
+    site: str | None = None
     description: str | None = None
     priority: int | None = None
     weight: int | None = None
@@ -151,8 +152,8 @@ class Task:
 _FIELDS = (
     "description", "join", "when", "recovers", "allow_failure", "for_each", "delay", "approve", "adds", "repeat",
     "cleanup", "undo", "abort_on", "decides", "group", "priority", "weight", "timeout", "lease", "grace", "deadline",
-    "expect", "retry", "on_lost", "on_site_lost", "limits", "added_by", "env", "stage", "job", "call", "switch",
-    "workflow", "params",
+    "expect", "retry", "on_lost", "on_site_lost", "limits", "site", "added_by", "env", "stage", "job", "call",
+    "switch", "workflow", "params",
 )  # fmt: skip
 
 
@@ -188,6 +189,7 @@ class Workflow:
         on_failure: str | None = None,
         max_parallel: int | None = None,
         groups: Mapping[str, Any] | None = None,
+        site: str | None = None,
     ) -> None:
         self.name = name
         self.params = _References("params", params or {})
@@ -198,7 +200,7 @@ class Workflow:
         """The item of a task with `for_each`, unless that gives it another name by `as`."""
         self.attempt = Reference("attempt")
         """The number of a task's attempt, from 1."""
-        self._top = {"workflow": name, "version": version, "description": description, "params": params,
+        self._top = {"workflow": name, "version": version, "description": description, "params": params, "site": site,
                      "on_failure": on_failure, "max_parallel": max_parallel, "groups": groups}  # fmt: skip
         self._defaults = defaults
         self._tasks: dict[str, Task] = {}

@@ -14,7 +14,7 @@ from pydantic import ValidationError
 
 from warrener.errors import InvalidWorkflow
 from warrener.kinds import Kind
-from warrener.lanes import HERE, lane_in, limits_in, line_of, of_job, target_of, with_account
+from warrener.lanes import HERE, lane_in, limits_in, line_of, of_job, site_in, target_of, with_account
 from warrener.rules.retries import duration_text
 from warrener.values.json_text import Json, compact
 from warrener.values.problems import ENOUGH, Path, Problem, printable, sentences
@@ -77,7 +77,8 @@ def _under_account(task: TaskPlan, owner: str, described: Described, problems: l
     if target is None or not target.accounts:
         return task
     if owner in target.accounts:
-        return replace(task, lane=line_of(of_job(with_account(name, target.accounts[owner])), limits_in(task.lane)))
+        lane = of_job(with_account(name, target.accounts[owner]))
+        return replace(task, lane=line_of(lane, limits_in(task.lane), site_in(task.lane)))
     if len(problems) <= ENOUGH:
         says = f"the owner '{printable(owner)}' has no account on {name}; an admin can add one to the targets file"
         problems.append(Problem(("tasks", task.name, "job", "target"), says))

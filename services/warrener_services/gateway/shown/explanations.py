@@ -118,14 +118,16 @@ def _ready(  # noqa: PLR0917 - those of `why`
     if not alive:
         unheard = " If one runs, its log says why it is not heard." if task.kind == Kind.JOB and not able else ""
         return f"It is ready, but {_nobody(task, able)}: {_start(task)}{_grace(task, now)}.{unheard}"
-    if run.site is not None and task.kind != Kind.CALL:
-        there = [worker for worker in alive if worker.site == site_name(run.site)]
+    if site := task.site or (site_name(run.site) if task.lane in BOUND else ""):
+        there = [worker for worker in alive if worker.site == site]
         if not there:
-            return (
-                f"It is ready, but no worker of {_lane(task)} is alive at site {site_name(run.site)}, where its run"
-                f" works: {_start(task)} there{_grace(task, now)}.{_make_again(run, upstream)}"
-            )
+            nobody = f"It is ready, but no worker of {_lane(task)} is alive at site {site}"
+            start, others = f"{_start(task)} there{_grace(task, now)}", listed(sorted({one.site for one in alive}))
+            bound = f"where its run works: {start}.{_make_again(run, upstream)}"
+            return f"{nobody}, only at {others}: {start}." if task.site else f"{nobody}, {bound}"
         alive = there
+    if _waits_for_site(task, run, workers):
+        return f"It is ready, but site {site_name(run.site)} is silent, and has its files{_grace(task, now)}."
     if deaths > 1 and task.weight <= max(worker.free for worker in alive):
         return (
             f"It is ready{_since_ready(task, now)}, but workers died {deaths} times while they did it, and a host gets"
@@ -149,11 +151,17 @@ def _make_again(run: RunRow, upstream: Sequence[TaskRow]) -> str:
     )
 
 
+def _waits_for_site(task: TaskRow, run: RunRow, workers: Sequence[WorkerView]) -> bool:
+    """Tell whether the site of a run is silent, and a task would leave it or fail in the end."""
+    policy, site = policy_of(task.policy), site_name(run.site)
+    is_heard = any(one.site == site and one.kind in SITE_BOUND and one.state == "up" for one in workers)
+    return policy.on_site_lost != "wait" and bool(site) and (task.lane in BOUND or policy.portable) and not is_heard
+
+
 def _stranded(task: TaskRow, run: RunRow, workers: Sequence[WorkerView], remake: Intervention | None) -> str:
     """Say what `on_site_lost` will do about a silent site, or what stands in its way."""
     says, site = policy_of(task.policy).on_site_lost, site_name(run.site)
-    is_heard = any(one.site == site and one.kind in SITE_BOUND and one.state == "up" for one in workers)
-    if says == "wait" or not site or task.lane not in BOUND or is_heard:
+    if not _waits_for_site(task, run, workers):
         return ""
     if says == "remake" and remake is not None and remake.problem:
         return f" The remake of {_chain(remake) or 'its run'} is held back: {remake.problem}."

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import sys
 from datetime import timedelta
 
 from warrener.errors import Cause
 from warrener.ids import shard_of
-from warrener.lanes import BOUND
 from warrener.messages.heartbeats import RollCall
 from warrener.messages.orders import Grant, Refusal
 from warrener.messages.reports import Claim, Claims
@@ -22,6 +20,7 @@ from warrener_services.scheduler.tick.terms import LEASE_MARGIN
 from warrener_services.scheduler.tick.tick import Tick
 
 from .hosts.suspicion import note_silence
+from .sites import bind, run_site_for, site_of, uses_folder
 
 CLAIMED_SOON = timedelta(milliseconds=500)
 """How long a refused order may still be claimed, if the worker that took it cannot do the task."""
@@ -54,7 +53,7 @@ def _may_have_changed(tick: Tick, worker: KnownWorker, message: Claims) -> bool:
         return False
     rows = (tick.book.in_flight.get(claim.task) for claim in message.claims)
     return any(
-        row is not None and (not _serves(worker, row, message) or (row.lane in BOUND and worker.folder)) for row in rows
+        row is not None and (not _serves(worker, row, message) or (uses_folder(row) and worker.folder)) for row in rows
     )
 
 
@@ -64,6 +63,7 @@ def _serves(worker: KnownWorker, row: TaskRow, message: Claims) -> bool:
 
 def _answer(tick: Tick, worker: KnownWorker, message: Claims) -> None:
     told = tick.out.tell(message.worker, message.boot)
+    place = lasting(message.site, worker.folder if worker.boot == message.boot else "")
     for claim in message.claims:
         refusal = _refusal(tick, worker, message, claim)
         if refusal is not None:
@@ -72,10 +72,14 @@ def _answer(tick: Tick, worker: KnownWorker, message: Claims) -> None:
         row = tick.book.in_flight[claim.task]
         if row.state is State.ORDERED:
             _grant(tick, row, message)
+            bind(tick, row, place)
         else:  # granted again: the worker counts the lease from this claim
             tick.book.leases[row.ref] = tick.now + tick.terms.lease_of(row) + LEASE_MARGIN
         token = tick.terms.keys.claims.token(claim.ref, message.worker, message.boot)
-        told.grants.append(Grant(run=claim.run, n=claim.n, attempt=claim.attempt, token=token, seq=message.seq))
+        there = run_site_for(tick, row, place)
+        told.grants.append(
+            Grant(run=claim.run, n=claim.n, attempt=claim.attempt, token=token, seq=message.seq, run_site=there)
+        )
 
 
 def settle_early(tick: Tick) -> None:
@@ -124,14 +128,9 @@ def _refusal(tick: Tick, worker: KnownWorker, message: Claims, claim: Claim) -> 
     if site not in (None, _place(worker, message)):
         _place_soon(tick, row)
         name = site_name(site)
-        return f"its run works at {'another folder that is called ' if name == message.site else ''}site {name}"
+        who = "it" if row.site == name else "its run"
+        return f"{who} works at {'another folder that is called ' if name == message.site else ''}site {name}"
     return None
-
-
-def site_of(tick: Tick, row: TaskRow) -> str | None:
-    """Return the place that a task is bound to, because its run works there; None if any place will do."""
-    place = tick.book.sites.get(row.run) if row.lane in BOUND else None
-    return None if place is None else tick.book.fleet.folders.called(place)
 
 
 def may_be_taken(tick: Tick, row: TaskRow) -> bool:
@@ -171,8 +170,3 @@ def _grant(tick: Tick, row: TaskRow, message: Claims) -> None:
     if outlives != is_said(row.policy, "outlives"):
         tick.say(row, "outlives", outlives)
     tick.move(row, Move.GRANT, worker=message.worker, boot=message.boot, started_at=tick.now, due_at=due_at)
-    if row.lane in BOUND and row.run not in tick.book.sites:
-        run = tick.runs.get(row.run)
-        if run is not None:
-            folder = worker.folder if worker is not None and worker.boot == message.boot else ""
-            run.site = tick.book.sites[row.run] = sys.intern(lasting(message.site, folder))  # few texts, for many runs

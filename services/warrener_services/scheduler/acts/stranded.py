@@ -8,7 +8,7 @@ for `why` and `status`. Decision 040 has the reasons.
 from __future__ import annotations
 
 import json
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Sequence
 from datetime import timedelta
 
@@ -25,13 +25,13 @@ from warrener.values.json_text import compact
 from warrener.workflows.fields.policy import is_said, policy_of
 from warrener.workflows.sections import has_scheme
 from warrener.workflows.throttles import works_within
-from warrener_services.scheduler.book.fleet.folders import lasting
 from warrener_services.scheduler.book.soundness import sound
 from warrener_services.scheduler.tick.tick import Tick
 
 from .flow.reopening import Course, Unfit, course_of, is_map, reopen, takes_back
 from .flow.revising import take_new_form
 from .large_runs import LARGE_TASKS
+from .sites import places_for, uses_folder
 
 MOST_REMAKES = 3
 """How often a run leaves a lost site by itself: its own work may be what brings sites down."""
@@ -79,7 +79,7 @@ def _look_at(tick: Tick, run: RunRow) -> bool:
     by = tick.now if run.id in tick.book.watch.failing else tick.now - tick.terms.site_lost_after
     saying: dict[str, list[TaskRow]] = defaultdict(list)
     for row in ready:
-        if row.lane in BOUND and row.ready_at is not None and row.ready_at <= by:
+        if uses_folder(row) and row.ready_at is not None and row.ready_at <= by:
             saying[policy_of(row.policy).on_site_lost].append(row)
     for row in saying["fail"]:
         says = f"site {site_name(run.site)} is lost with the files of its run; start a worker there before a retry"
@@ -101,7 +101,7 @@ def _try_remake(tick: Tick, run: RunRow, stranded: Sequence[TaskRow]) -> None:
         again = _chain_of(course)
         begun = (row for row in map(course.rows.__getitem__, again) if row.state in (State.SUCCEEDED, State.DEFERRED))
         names = [row.name for row in sorted(begun, key=lambda row: (row.finished_at or tick.now, row.n))]
-        _refuse_tasks(course, again)
+        _refuse_tasks(course, again, site_name(run.site))
         place = _other_site(tick, [row for n, row in course.rows.items() if n in again or row.state not in FINAL])
         maps = {n for n in again if is_map(course.rows[n])}
         reshaped = take_new_form(tick, run, course, again, maps)
@@ -122,7 +122,7 @@ def _try_remake(tick: Tick, run: RunRow, stranded: Sequence[TaskRow]) -> None:
 def _chain_of(course: Course) -> set[int]:
     """Return the chain of a run. A map stands for its items, and no file is made only to be cleaned up."""
     rows = {n: row for n, row in course.rows.items() if row.parent is None}
-    bound = {n for n, row in rows.items() if row.lane in BOUND and not takes_back(row)}
+    bound = {n for n, row in rows.items() if uses_folder(row) and not takes_back(row)}
     return chain(
         [(need, n) for need, n, _ in course.needs if need in rows and n in rows],
         makers={n for n in bound if _has_files(rows[n])},
@@ -160,29 +160,22 @@ def _refuse_run(run: RunRow, stranded: Sequence[TaskRow], remakes: int) -> None:
         raise Unfit(f"the run has left {MOST_REMAKES} lost sites already")
 
 
-def _refuse_tasks(course: Course, again: set[int]) -> None:
+def _refuse_tasks(course: Course, again: set[int], site: str) -> None:
     """Raise Unfit if a task must not run again, or must not leave the site."""
     for n, row in course.rows.items():
-        if _carries_files(row):
-            raise Unfit(f"{row.name} names a target and files, and the worker of a target does not follow its run")
         is_again = n in again or row.parent in again
-        if not is_again and (row.lane not in BOUND or row.state in FINAL):
+        if not is_again and (not uses_folder(row) or row.state in FINAL):
             continue
+        if site in (row.site, policy_of(row.policy).run_site):
+            raise Unfit(f"the workflow names site {site} for {row.name if row.site == site else 'its run'}")
         if row.state in IN_FLIGHT or (row.state is State.DEFERRED and works_within(row) and not is_map(row)):
             raise Unfit(f"{row.name} may still be at work")
         has_run = is_again and _has_run(row)
         says = policy_of(row.policy).on_site_lost
-        if says != "remake" and (has_run or (row.state is State.READY and row.lane in BOUND)):
+        if says != "remake" and (has_run or (row.state is State.READY and uses_folder(row))):
             raise Unfit(f"{row.name} has `on_site_lost: {says}`")
         if has_run and (why := _why_only_once(row)):
             raise Unfit(f"{row.name} {why}")
-
-
-def _carries_files(row: TaskRow) -> bool:
-    if row.kind != Kind.JOB or row.lane in BOUND or row.parent is not None:
-        return False
-    section = json.loads(row.section)
-    return any(map(section.get("template", section).get, ("inputs", "outputs")))
 
 
 def _has_run(row: TaskRow) -> bool:
@@ -215,13 +208,11 @@ def _delivers(stage: TaskRow) -> bool:
 
 
 def _other_site(tick: Tick, work: Sequence[TaskRow]) -> str:
-    """Choose a place that has a worker for each of these tasks; raises Unfit."""
-    heaviest = {row.lane: row.weight for row in sorted(work, key=lambda row: row.weight) if row.lane in BOUND}
-    fleet, served = tick.book.fleet, Counter[str]()
-    for lane, weight in heaviest.items():
-        able = (one for one in fleet.of_lane(lane, tick.now) if fleet.is_heard(one.name, tick.now))
-        served.update({lasting(site_name(one.site), one.folder) for one in able if one.whole >= weight})
-    places = sorted(place for place, lanes in served.items() if lanes == len(heaviest))
+    """Choose a place that has a worker for each task that is no guest, or else for the first one; raises Unfit."""
+    staying = [row for row in work if row.lane in BOUND and not row.site]
+    staying = staying or [row for row in work if uses_folder(row)][:1]
+    heaviest = {row.lane: row.weight for row in sorted(staying, key=lambda row: row.weight)}
+    places = [place for place in places_for(tick, heaviest) if staying[0].site in ("", site_name(place))]
     if not places:
         raise Unfit(f"no other site has workers with enough slots for {' and '.join(sorted(heaviest))}")
     return tick.terms.rng.choice(places)

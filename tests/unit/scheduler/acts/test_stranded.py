@@ -199,8 +199,17 @@ def test_a_look_takes_few_runs_and_those_that_wait_hide_no_others(
     assert failed == {0, 1, 2}
 
 
-def test_a_run_stays_where_the_worker_of_a_target_has_its_files(rig: Rig, sites: Sites) -> None:
-    run = sites.begin({**PAIR, "far": {"needs": ["b"], "job": {"argv": ["x"], "target": "hpc", "inputs": ["x"]}}}, "a")
+def test_a_guest_is_not_ordered_while_the_site_of_its_run_is_silent_and_gets_a_remake(rig: Rig, sites: Sites) -> None:
+    guest = {"needs": ["a"], "site": "south", "delay": "20s", "job": {"argv": ["x"], "inputs": ["x"]}}
+    run = sites.begin({"a": job(), "b": guest}, "a")
+    sites.hear_only(sites.south, 2 * LONG_S)
+    assert sites.remakes(run) == [["a"]]
+    sites.do(sites.south, "a")
+    assert "b" not in [order.task_name for order in rig.orders]
+
+
+def test_a_run_stays_at_the_site_that_its_workflow_names(rig: Rig, sites: Sites) -> None:
+    run = sites.begin(PAIR, "a", site="north")
     sites.hear_only(sites.south)
-    assert "far names a target and files" in sites.remakes(run)[0]
+    assert sites.remakes(run) == ["the workflow names site north for a"]
     assert rig.run(run).site == "north"

@@ -27,7 +27,7 @@ from .maps import UNWRITTEN, map_row, policy_of_items
 from .readers import is_reader
 from .successors import stand_in_line
 
-_TERMS = ("lane", "limits", "priority", "weight", "deadline_at")
+_TERMS = ("lane", "limits", "site", "priority", "weight", "deadline_at")
 _terms = attrgetter(*_TERMS)
 
 

@@ -283,8 +283,8 @@ def _reshape(tick: Tick, row: TaskRow, revision: Revision) -> None:
     like = revision.row_of(row.name)
     if row.state is State.READY:
         tick.move(row, Move.HOLD, due_at=None)  # its place in the line depends on what changes
-    row.kind, row.lane, row.limits, row.policy, row.priority, row.weight = (
-        like.kind, like.lane, like.limits, like.policy, like.priority, like.weight,
+    row.kind, row.lane, row.limits, row.site, row.policy, row.priority, row.weight = (
+        like.kind, like.lane, like.limits, like.site, like.policy, like.priority, like.weight,
     )  # fmt: skip
     row.minus_path_s, row.level, row.deadline_at = like.minus_path_s, like.level, like.deadline_at
     tick.rewrite(row, task.text, templated=task.templated)

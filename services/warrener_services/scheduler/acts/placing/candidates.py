@@ -9,8 +9,8 @@ from warrener.rules.credit import LONG
 from warrener.rules.placing import Candidate, Place
 from warrener.store.tasks import TaskRow
 from warrener.workflows.fields.policy import policy_of
-from warrener_services.scheduler.acts.claims import site_of
 from warrener_services.scheduler.acts.hosts.suspicion import hosts_of_suspects
+from warrener_services.scheduler.acts.sites import site_of
 from warrener_services.scheduler.book.fleet.workers import KnownWorker
 from warrener_services.scheduler.book.soundness import IMPOSSIBLE, has_possible_numbers, set_aside
 from warrener_services.scheduler.tick.tick import Tick

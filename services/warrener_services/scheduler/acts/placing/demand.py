@@ -10,7 +10,7 @@ from itertools import islice
 import structlog
 
 from warrener.ids import is_name
-from warrener.lanes import BOUND, Lane, lane_in, limits_in
+from warrener.lanes import BOUND, Lane, app_of, lane_in, limits_in
 from warrener.messages.hints import Demand, LaneDemand
 from warrener.runs import site_name
 from warrener.values.bounds import LONGEST_S
@@ -87,9 +87,9 @@ def _described(tick: Tick, lane: Lane, demand: LaneDemand, heaviest: int) -> Lan
     ready = [row for line, window in lines for row in islice(window, _able(tick, line, window))]
     weights = [row.weight for row in ready]
     sites: Counter[str] = Counter()
-    if lane in BOUND:
+    if app_of(lane) is None:
         for row in ready:
-            if is_name(site := site_name(book.sites.get(row.run))):
+            if is_name(site := row.site or site_name(book.sites.get(row.run) if lane in BOUND else None)):
                 sites[site] += row.weight
     oldest = min([row.ready_at for row in ready if row.ready_at is not None], default=tick.now)
     return demand.model_copy(

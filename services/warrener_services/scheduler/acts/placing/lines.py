@@ -1,10 +1,11 @@
-"""The lines of a lane: tasks without limits stand in one, and those with the same limits in another."""
+"""The lines of a lane: tasks with the same limits and the same site stand in one."""
 
 from __future__ import annotations
 
 import heapq
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import islice
 
 from warrener.rules.limits import uses_of
 from warrener.store.tasks import TaskRow
@@ -12,17 +13,18 @@ from warrener_services.scheduler.book.limits import OwnPortions
 from warrener_services.scheduler.book.window import Window
 
 
-def in_turn(limits: OwnPortions, lines: Sequence[Window]) -> Iterator[TaskRow]:
+def in_turn(limits: OwnPortions, lines: Sequence[Window], most: Mapping[Window, int]) -> Iterator[TaskRow]:
     """Take out the ready tasks of some lines in their turn. A line stands still once its limits have no more room.
 
-    So tasks that wait for a limit never hide others, however many they are.
+    It also does once it has given as many as `most` says. So tasks that wait for a limit, or for a site that they name,
+    never hide others, however many they are.
     """
     asked: Counter[str] = Counter()
     if len(lines) == 1:
         yield from _while_there_is_room(limits, lines[0], asked)
         return
     firsts = [
-        (turn, n, _while_there_is_room(limits, line, asked))
+        (turn, n, islice(_while_there_is_room(limits, line, asked), most.get(line)))
         for n, line in enumerate(lines)
         if (turn := line.first) is not None
     ]

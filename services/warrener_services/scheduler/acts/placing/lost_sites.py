@@ -13,6 +13,7 @@ from warrener.lanes import BOUND
 from warrener.states import IN_FLIGHT, State
 from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
+from warrener_services.scheduler.acts.sites import uses_folder
 from warrener_services.scheduler.tick.tick import Tick
 
 
@@ -21,8 +22,8 @@ def leave_lost_sites(tick: Tick) -> None:
     lost = tick.adrift & tick.book.sites.keys()
     if not lost:
         return
-    kept = {row.run for row in tick.book.in_flight.values() if row.run in lost and row.lane in BOUND}
-    kept |= {row.run for row in tick.finished if row.state is State.SUCCEEDED and row.lane in BOUND}
+    kept = {row.run for row in tick.book.in_flight.values() if row.run in lost and uses_folder(row)}
+    kept |= {row.run for row in tick.finished if row.state is State.SUCCEEDED and uses_folder(row)}
     kept |= tick.tx.tasks.done_by_kind(lost - kept, SITE_BOUND)
     for run_id in sorted(lost - kept):
         run = tick.runs.get(run_id)
@@ -34,7 +35,7 @@ def leave_lost_sites(tick: Tick) -> None:
 def leave_if_lost(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None:
     """Free a run from its site if no worker is there, and none of its tasks has left anything there."""
     place = tick.book.sites.get(run.id)
-    if place is None or any(row.lane in BOUND and row.state in (State.SUCCEEDED, *IN_FLIGHT) for row in rows):
+    if place is None or any(uses_folder(row) and row.state in (State.SUCCEEDED, *IN_FLIGHT) for row in rows):
         return
     site = tick.book.fleet.folders.called(place)
     if not any(worker.site == site for lane in BOUND for worker in tick.book.fleet.of_lane(lane, tick.now)):

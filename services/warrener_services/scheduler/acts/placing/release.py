@@ -3,19 +3,21 @@
     window ─▶ candidates ─▶ place ─▶ orders ─▶ parcels
 
 Light tasks without constraints take the shared lane of their kind. A task goes to one worker's queue if it takes
-several slots, if its run works at one of several sites, or if a worker died of it.
+several slots, if it or its run works at one of several sites, or if a worker died of it.
 """
 
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Mapping, Sequence
 
 from warrener.ids import TaskRef, WorkerName
-from warrener.lanes import Lane, lane_in, of_worker
+from warrener.lanes import Lane, lane_in, of_worker, site_in
 from warrener.messages.heartbeats import MISSED_AFTER
 from warrener.rules.credit import AHEAD, Credit, credit
 from warrener.rules.placing import Placement, place
+from warrener.runs import site_name
 from warrener.states import Move, State
 from warrener.store.tasks import TaskRow
 from warrener_services.scheduler.book.book import LaneLoad
@@ -30,26 +32,29 @@ from .lines import in_turn
 from .parcels import bundles, order_again, send
 from .room import find_room, waits_for_room
 
+_BEHIND_HEAVY = 20
+"""How many tasks that do not fit at their site are passed over for others of their line."""
+
 
 def release(tick: Tick) -> None:
     """Order as many ready tasks of each lane as its workers can start."""
     tick.book.limits.ask_anew()
-    lanes: dict[Lane, list[Window]] = {}
+    lanes: dict[Lane, dict[Lane, Window]] = {}
     for line, window in tick.book.windows.items():
         if len(window):
-            lanes.setdefault(lane_in(line), []).append(window)
-    for lane, windows in lanes.items():
+            lanes.setdefault(lane_in(line), {})[line] = window
+    for lane, lines in lanes.items():
         if workers := tick.book.fleet.of_lane(lane, tick.now):
-            _release(tick, lane, windows, workers)
+            _release(tick, lane, lines, workers)
 
 
-def _release(tick: Tick, lane: Lane, windows: Sequence[Window], workers: Sequence[KnownWorker]) -> None:
+def _release(tick: Tick, lane: Lane, lines: Mapping[Lane, Window], workers: Sequence[KnownWorker]) -> None:
     """Order tasks of one lane, and send what was ordered."""
-    load = tick.book.lanes[lane]
+    load, windows = tick.book.lanes[lane], list(lines.values())
     taken: dict[TaskRef, TaskRow] = {}
     try:
         placements, unplaced = place(
-            candidates(tick, in_turn(tick.book.limits, windows), workers, taken),
+            candidates(tick, in_turn(tick.book.limits, windows, _room_at_sites(tick, lines, workers)), workers, taken),
             places(tick, workers),
             _credit(tick, lane, sum(map(len, windows)), workers),
         )
@@ -68,6 +73,21 @@ def _release(tick: Tick, lane: Lane, windows: Sequence[Window], workers: Sequenc
     are_known = all(one.is_known for one in light)
     for bundle in bundles([taken[one.task] for one in light], load, len(workers), are_known=are_known):
         send(tick, bundle, lane)
+
+
+def _room_at_sites(tick: Tick, lines: Mapping[Lane, Window], workers: Sequence[KnownWorker]) -> dict[Window, int]:
+    """Return how many tasks to take from the lines that name one of several sites.
+
+    A full site is still offered one, so that a worker can be kept free for it.
+    """
+    naming = {window: site for line, window in lines.items() if (site := site_in(line))}
+    if not naming:
+        return {}
+    free = Counter[str]()
+    for one in places(tick, workers):
+        free[site_name(one.site)] += max(0, one.free)
+    beyond = {site: _BEHIND_HEAVY if slots else 1 for site, slots in free.items()}
+    return {window: free[site] + beyond.get(site, 0) for window, site in naming.items() if free.keys() != {site}}
 
 
 def _credit(tick: Tick, lane: Lane, ready: int, workers: Sequence[KnownWorker]) -> Credit:

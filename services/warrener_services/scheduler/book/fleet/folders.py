@@ -13,11 +13,12 @@ _MOST_FOLDERS = 100
 _MOST_SITES = 5_000
 """How many sites are remembered: those with the latest heartbeats."""
 _SHOWN = 3
+_END = 4
 
 
 def lasting(site: str, folder: str) -> str:
     """Return the lasting name of a run's place: its folder, whatever other folders get the site's name later."""
-    return f"{site}~{folder[-4:]}" if folder else site
+    return f"{site}~{folder[-_END:]}" if folder else site
 
 
 @dataclass(slots=True)
@@ -47,6 +48,10 @@ class SiteFolders:
         """Return the present name of a run's place: while its folder is the oldest one, that is the site."""
         site, _, end = place.partition("~")
         return site if end and min(self._seen.get(site, ("",))).endswith(end) else place
+
+    def end_of(self, place: str) -> str:
+        """Return the end of the id of a place's folder; empty if it is not known."""
+        return place.partition("~")[2] or min(self._seen.get(place, ("",)))[-_END:]
 
     def news(self, site: str) -> Alert | None:
         """Return an alert, once, when a site turns out to be several folders, or is one again."""

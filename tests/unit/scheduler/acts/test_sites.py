@@ -1,0 +1,82 @@
+"""Tasks that name their sites, the site of a run, and guests."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from rig import Hand, Rig, begin, job
+from warrener.kinds import Kind
+from warrener.messages.orders import Grant, RunSite
+from warrener.rules.placing import MAX_PASSED_OVER
+
+FILES = {"argv": ["x"], "outputs": ["x"]}
+STAGE = {"stage": [{"from": "x", "to": "file:/x"}]}
+
+
+def hired(rig: Rig, site: str, kind: Kind = Kind.JOB, *, target: str = "", folder: str = "") -> Hand:
+    hand = Hand(f"{kind}{target}-{site}", kind, site=site)
+    hand.apps = [target] if target else []
+    rig.hire(hand)
+    rig.deliver(hand.beat(folder=folder or site))
+    return hand
+
+
+def done(rig: Rig, hand: Hand, name: str) -> Grant:
+    grant = rig.grant(hand, rig.take_order(name))
+    rig.deliver(hand.report(grant))
+    return grant
+
+
+def test_a_job_works_at_the_site_that_it_names_and_hears_where_its_files_are(rig: Rig) -> None:
+    east, west = hired(rig, "east"), hired(rig, "west")
+    tasks = {"a": job(), "b": {"needs": ["a"], "site": "west", "job": FILES}, "c": {"needs": ["b"], "job": FILES}}
+    run = begin(rig, tasks)
+    done(rig, east, "a")
+    rig.deliver(east.claim(rig.take_order("b")))
+    assert east.refusals
+    assert done(rig, west, "b").run_site == RunSite(name="east", folder="east")
+    assert rig.task(run, 2).worker == east.name
+    assert done(rig, east, "c").run_site is None
+
+
+def test_two_names_of_one_folder_need_no_way_between_them(rig: Rig) -> None:
+    east, hpc = hired(rig, "east"), hired(rig, "login", target="hpc", folder="east")
+    begin(rig, {"a": job(), "b": {"needs": ["a"], "job": FILES | {"target": "hpc"}}})
+    done(rig, east, "a")
+    assert done(rig, hpc, "b").run_site is None
+
+
+def test_a_job_of_a_target_goes_to_its_worker_at_the_site_of_the_run(rig: Rig) -> None:
+    east, near, _ = hired(rig, "east"), hired(rig, "east", target="hpc"), hired(rig, "west", target="hpc")
+    run = begin(rig, {"a": job(), "b": {"needs": ["a"], "job": FILES | {"target": "hpc"}}})
+    done(rig, east, "a")
+    assert rig.task(run, 1).worker == near.name
+
+
+@pytest.mark.parametrize(("more", "top", "site"), [
+    ({}, {}, "west"),
+    ({}, {"site": "east"}, "east"),
+    ({"out": STAGE | {"needs": ["a"]}}, {}, "east"),
+    ({"out": STAGE | {"needs": ["a"], "site": "nord"}}, {}, "nord"),
+])  # fmt: skip
+def test_a_run_that_begins_at_a_target_has_its_folder_where_the_rest_can_work(
+    rig: Rig, more: dict[str, Any], top: dict[str, Any], site: str
+) -> None:
+    hpc, _, _ = hired(rig, "west", target="hpc"), hired(rig, "east", Kind.STAGE), hired(rig, "nord", Kind.STAGE)
+    run = begin(rig, {"a": {"job": FILES | {"target": "hpc"}}, **more}, **top)
+    grant = rig.grant(hpc, rig.take_order("a"))
+    assert grant.run_site == (None if site == "west" else RunSite(name=site, folder=site))
+    assert rig.run(run).site == f"{site}~{site}"
+
+
+@pytest.mark.parametrize("site", ["west", "misspelt"])
+def test_tasks_that_wait_for_their_site_hide_no_others(rig: Rig, site: str) -> None:
+    east, west = hired(rig, "east"), hired(rig, "west")
+    rig.submit({f"t{n}": job(site=site, priority=9) for n in range(2 * MAX_PASSED_OVER)})
+    rig.crash()
+    rig.deliver(east.beat(), west.beat())
+    rig.submit({"other": job(priority=0)})
+    assert rig.orders[-1].task_name == "other"
+    assert len({order.task for order in rig.orders}) == 1 + (west.slots if site == "west" else 0)
