@@ -10,6 +10,7 @@ import pytest
 from batch_systems import shared_slurm
 from ssh_servers import shared_sshd
 from terminal import Terminal, until_ready
+from trials.servers.stack import Fleet
 from waiting import until_now
 from warrener import Client, InvalidWorkflow, Workflow
 
@@ -134,6 +135,30 @@ def test_a_workflow_that_names_its_files_gives_the_same_everywhere(terminal: Ter
         assert "succeeded" in terminal.gets("status", run, "--watch")
         assert "its output nothing is not there" in terminal.gets("status", f"{run}/forgets")
     assert files_of_run(terminal.folder / "state/site/runs" / run) == LEFT
+
+
+@pytest.mark.rabbitmq
+def test_it_gives_the_same_on_sites_that_share_no_folder(tmp_path: Path) -> None:
+    (tmp_path / "words").write_text("b\nc\na\n")
+    text = FILES.replace("file:words", f"file:{tmp_path}/words").replace("[bring]", "[bring]\n    site: west")
+    text = text.replace("inputs: [data, done]", "inputs: [data, done]\n      target: hpc")
+    text = text.replace("[go-on]", "[go-on]\n    site: west")
+    with Fleet(tmp_path, database="sqlite", settings={"WARRENER_STAGE_ROOTS": str(tmp_path)}) as fleet:
+        fleet.start("scheduler", "gateway", "data_staging")
+        hpc = {"WARRENER_TARGET": "hpc", "WARRENER_BATCH_SYSTEM": "slurm", **shared_slurm().env}
+        for site, more in ("west", {}), ("login", hpc):
+            fleet.run(
+                site, [sys.executable, "-m", "warrener_services.job_submission"], **more,
+                WARRENER_SITE=site, WARRENER_SITE_ROOT=str(tmp_path / site), WARRENER_SSH=str(shared_sshd().client),
+                WARRENER_OTHER_SITES=f"local=ssh://127.0.0.1:{shared_sshd().port}{fleet.state}/site",
+                WARRENER_OTHER_SITES_PYTHON=sys.executable,
+            )  # fmt: skip
+        fleet.wait_until("gateway", (fleet.state / "gateway.sock").exists)
+        with Client(f"unix:{fleet.state}/gateway.sock") as client:
+            run = client.submit(Workflow.from_yaml(text))
+            run.result(timeout=90)
+        assert files_of_run(fleet.state / "site/runs" / run.id) == LEFT
+        assert all(any((tmp_path / site / "inputs").iterdir()) for site in ("west", "login"))
 
 
 TARGETS = """\

@@ -34,7 +34,13 @@ def worker_at(folder: Path, root: Path, **said: Any) -> Worker:
     target = remote_target(server.client, server.port, {"root": str(root), "batch_system": "", **said})
     worker = Worker(folder, target=target)
     worker.run_folder.mkdir(parents=True, exist_ok=True)
-    worker.performer = JobPerformer(target, worker.secrets, site=worker.site, worker=WorkerName("job-here"), runs=there)
+    worker.performer = JobPerformer(
+        target,
+        worker.secrets,
+        site=worker.site,
+        worker=WorkerName("job-here"),
+        carried=Carried(target, worker.site, there),
+    )
     return worker
 
 

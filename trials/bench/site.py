@@ -49,8 +49,9 @@ class _Site:
     def __init__(self, place: JobsPlace, target: Target) -> None:
         settings = place.settings
         self._run, self._site = RunId("0000000000000001"), site_of(settings)
-        runs = place.site if settings.jobs_at else None
-        self._performer = JobPerformer(target, settings.state, site=self._site, worker=place.worker, runs=runs)
+        self._performer = JobPerformer(
+            target, settings.state, site=self._site, worker=place.worker, carried=place.carried(target)
+        )
         self.assignments: list[Assignment] = []
 
     async def perform(self, *argv: str) -> str:

@@ -11,6 +11,7 @@
 <root>/printed/<run>-<n>-<attempt>  the whole of a long log, for a time
 <root>/inputs/<sha256>              files that were staged, for other runs that want the same ones
 <root>/removed/<run>                a run that may be retried lost its folder when the site was cleaned
+<root>/site-id                      tells this folder from others, whatever their sites are called
 <root>/spool/<worker>/              reports that no receipt has answered yet
 """
 
@@ -21,6 +22,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from warrener.ids import DEFAULT_PROJECT, RunId, WorkerName
+
+ID_FILE = "site-id"
 
 
 @dataclass(frozen=True, slots=True)

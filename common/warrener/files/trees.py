@@ -59,6 +59,21 @@ def found(folder: Path, names: Iterable[str]) -> Mapping[str, JobFile]:
     return dict(sorted(files.items()))
 
 
+def inputs(run: Path, names: Sequence[str]) -> Sequence[JobFile]:
+    """Return the inputs of a job as `found` does; raises TaskFailed if one is missing."""
+    for name in names:
+        if not matching(run, name):
+            raise TaskFailed(Cause.ERROR, f"its input {name} is not in the run's folder")
+    return list(found(run, names).values())
+
+
+def asked_for(files: Sequence[JobFile], names: Sequence[str]) -> Sequence[JobFile]:
+    """Return the files that belong to these names: another host could name any, and any number, at any depth."""
+    if len(files) > MOST_FILES:
+        raise OSError(f"its host offers more than {MOST_FILES:,} files")
+    return [file._replace(mode=file.mode & 0o777) for file in belonging(files, names)]
+
+
 def matching(folder: Path, name: str) -> Sequence[str]:
     """Return the names below a folder that a name stands for: `*` is any letters but `/`. None if it is missing."""
     ways = [PurePosixPath()]

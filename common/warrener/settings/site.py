@@ -79,7 +79,7 @@ class SiteSettings(CommonSettings):
     """The room at a site for files that came from elsewhere with a `sha256`, such as `50GB`.
 
     Another run that wants the same file gets a copy, and nothing travels. Unset: none are kept. Larger: more disk.
-    For the cache on a host of jobs behind SSH, unset means 10 GB.
+    For the cache on a host of jobs behind SSH, and for that of guests, unset means 10 GB.
     It is read when a worker starts, because it belongs to the disk of one site.
     """
 

@@ -11,7 +11,7 @@ from typing import Literal
 from pydantic import Field, ValidationInfo, field_validator
 
 from warrener.ids import is_name
-from warrener.lanes import HERE, with_account
+from warrener.lanes import HERE, is_target_name, with_account
 from warrener.rules.retries import PositiveDuration
 from warrener.settings.common import CommonSettings
 from warrener.settings.texts import Listed, Name
@@ -39,6 +39,11 @@ class WorkerSettings(CommonSettings):
     folder there; `ssh://ada@hpc.example.org:2222/…` with a user and a port."""
     jobs_python: str = "python3"
     """The Python 3.11 or newer of that host, by its name or path."""
+    other_sites: Listed = ()
+    """The ways of this worker of jobs to sites whose folders it does not share, separated by commas:
+    `east=ssh://warrener@gw.example.org/var/lib/warrener/site`. Jobs of runs there get their files that way."""
+    other_sites_python: str = "python3"
+    """The Python 3.11 or newer of those hosts, by its name or path."""
     batch_system: Literal["", "slurm"] = ""
     """The batch system that runs the jobs of this worker: `slurm`; default this host. Its `slots` say how many jobs may
     wait or run there."""
@@ -73,6 +78,26 @@ class WorkerSettings(CommonSettings):
     Larger: less danger that the host runs out of memory; more slots stay empty.
     """
 
+    @property
+    def ways_to_sites(self) -> dict[str, str]:
+        """The URLs of the other sites, by their names."""
+        return dict(way.split("=", 1) for way in self.other_sites)
+
+    @field_validator("other_sites")
+    @classmethod
+    def _are_ways_to_sites(cls, ways: tuple[str, ...]) -> tuple[str, ...]:
+        urls = {name: url for name, _, url in (way.partition("=") for way in ways)}
+        if len(urls) < len(ways) or not all(is_name(name) and _is_on_a_host(url) for name, url in urls.items()):
+            raise ValueError("write SITE=ssh://USER@HOST/FOLDER once for each site, with its WARRENER_SITE_ROOT")
+        return ways
+
+    @field_validator("target")
+    @classmethod
+    def _names_no_account(cls, text: str) -> str:
+        if text and not is_target_name(text):
+            raise ValueError("the name of a target has no --; WARRENER_ACCOUNT names an account")
+        return text
+
     @field_validator("account")
     @classmethod
     def _is_at_a_target(cls, text: str, info: ValidationInfo) -> str:
@@ -86,8 +111,7 @@ class WorkerSettings(CommonSettings):
     @field_validator("jobs_at")
     @classmethod
     def _is_a_folder_on_a_host(cls, text: str) -> str:
-        found = _FOLDER_ON_A_HOST.fullmatch(text)
-        if text and not (found and 0 < int(found["port"] or 22) < 2**16):
+        if text and not _is_on_a_host(text):
             raise ValueError(
                 "write ssh://HOST/FOLDER or ssh://USER@HOST:PORT/FOLDER, with the whole path of the folder"
             )
@@ -100,3 +124,8 @@ class WorkerSettings(CommonSettings):
         if words and not words[0].startswith("-"):
             raise ValueError(f"{words[0]!r} is no option: write them as on a command line, such as --partition=long")
         return text
+
+
+def _is_on_a_host(url: str) -> bool:
+    found = _FOLDER_ON_A_HOST.fullmatch(url)
+    return found is not None and 0 < int(found["port"] or 22) < 2**16

@@ -207,6 +207,8 @@ class Attempts:
                 await give_back([item.bundle])
         if isinstance(answer, Granted):
             crash_point("worker.granted")
+            if answer.run_site is not None:
+                order = order.model_copy(update={"run_site": answer.run_site})
             until_s = answer.claimed_s + order.lease_s
             if self._leases.in_time(until_s, order.lease_s):
                 return self._granted(order, answer.token, until_s, stop)

@@ -29,7 +29,7 @@ async def run(settings: Settings, broker: Broker | None = None, several: Several
         )
         performer = JobPerformer(
             target, settings.secrets_folder, site=site_of(settings), worker=name,
-            runs=place.site if settings.jobs_at else None, keep_logs=lambda: live(settings).keep_logs,
+            carried=place.carried(target), keep_logs=lambda: live(settings).keep_logs,
         )  # fmt: skip
         await run_worker(settings, broker, performer, apps=place.targets, several=several, away=away)
 

@@ -3,13 +3,14 @@
 Such a job works in a folder of its own, with copies of its inputs, so whatever it does to them harms nobody. Its
 outputs move into the run's folder together, as `OwnFolder` says. A target elsewhere gets the files that it does not
 have yet, and of the outputs only what is new travels back. Each file is checked by its SHA-256.
+If the run has its folder at another site, `guests.py` does that part of the way.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
+from collections.abc import AsyncIterator, Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -20,15 +21,13 @@ from warrener.files.own_folder import OwnFolder
 from warrener.files.site import Site
 from warrener.files.threads import held, in_thread
 from warrener.files.trees import (
-    MOST_FILES,
     Stamp,
-    belonging,
+    asked_for,
     brought,
     copied,
     described,
-    found,
+    inputs,
     make,
-    matching,
     set_mode,
 )
 from warrener.ids import AttemptRef
@@ -36,14 +35,15 @@ from warrener.messages.orders import Order
 from warrener.patience import Pauses
 from warrener.runtime.crash import crash_point
 from warrener.target import Elsewhere, JobFile, NoRoom, Target
+from warrener.targets.remote.cached_files import CachedFiles
 from warrener.transfer import Source
 from warrener.transfers.arrival import receive
 from warrener.transfers.file import in_run
 from warrener.transfers.paths import open_source
-from warrener.values.sizes import binary_size_text
 
-Tell = Callable[[str], None]
-"""Takes a sentence for people about the files that a job waits for."""
+from .guests import Guests
+from .progress import Tell, Travel
+
 _ROUNDS = 4
 """How often files are sent that vanish from the cache before their job has its copies."""
 _ROOM_S = 60.0
@@ -53,8 +53,9 @@ _ROOM_S = 60.0
 class Carried:
     """The files of jobs on a target. `there` has the folders at the place of the jobs, if that is not this site."""
 
-    def __init__(self, target: Target, site: Site, there: Site | None = None) -> None:
-        self._site, self._there = site, there or site
+    def __init__(self, target: Target, site: Site, there: Site | None = None, guests: Guests | None = None) -> None:
+        self._site, self.there = site, there
+        self._guests = guests or Guests({}, CachedFiles(site.inputs, "", 0))
         self._elsewhere = target if isinstance(target, Elsewhere) else None
         self._digests: dict[Stamp, str] = {}
         self._removing = ThreadPoolExecutor(1, "removing")
@@ -62,14 +63,18 @@ class Carried:
 
     def folder_of(self, ref: AttemptRef) -> Path:
         """Return the folder where the job of an attempt works, if it names its files."""
-        return OwnFolder(self._there.work, ref).files
+        return OwnFolder((self.there or self._site).work, ref).files
 
     async def bring(self, order: Order, names: Sequence[str], tell: Tell = lambda _: None) -> None:
         """Make that folder, with the inputs; raises TaskFailed if one is missing. Elsewhere, it waits for room."""
-        own, run = OwnFolder(self._site.work, order.ref), self._site.run_folder(order.run, order.project)
+        own, run = OwnFolder(self._site.work, order.ref), self._run_of(order)
         with _told("its inputs cannot be brought"):
             await in_thread(own.begin, run)
-            files = await in_thread(_inputs, run, names)
+            if order.run_site is not None:
+                await self._guests.bring(order, names, own.files if self._elsewhere is None else run, tell)
+                if self._elsewhere is None:
+                    return
+            files = await in_thread(inputs, run, names)
             if self._elsewhere is not None:
                 files = [await in_thread(described, run, file, self._digests) for file in files]
                 await self._send_when_they_fit(self._elsewhere, order, files, tell)
@@ -80,13 +85,13 @@ class Carried:
 
     async def fetch(self, order: Order, names: Sequence[str]) -> None:
         """Let the outputs of a job elsewhere be in its folder at this site."""
-        own, run = OwnFolder(self._site.work, order.ref), self._site.run_folder(order.run, order.project)
+        own, run = OwnFolder(self._site.work, order.ref), self._run_of(order)
         if self._elsewhere is None or await in_thread(lambda: own.is_moving):
             return
         folder = self.folder_of(order.ref)
         with _told("its outputs cannot be fetched"):
             files = await self._elsewhere.keep(folder, names)
-            for file in await in_thread(_asked_for, files, names):
+            for file in await in_thread(asked_for, files, names):
                 if file.kind != "file":
                     await in_thread(make, own.files, file)
                 elif not await in_thread(_is_here, run, own.files, file):
@@ -99,19 +104,28 @@ class Carried:
 
     async def hand_over(self, order: Order, names: Sequence[str]) -> None:
         """Let the outputs be in the run's folder; raises TaskFailed if one is missing."""
-        own, run = OwnFolder(self._site.work, order.ref), self._site.run_folder(order.run, order.project)
+        own, run = OwnFolder(self._site.work, order.ref), self._run_of(order)
         with _told("its outputs cannot be moved into the run's folder"):
             await asyncio.to_thread(own.move_outputs, names, run, partial(crash_point, "worker.moved-output"))
 
+    async def deliver(self, order: Order, names: Sequence[str], tell: Tell) -> None:
+        """Do that for a guest. It may take long, and may be cancelled."""
+        with _told("its outputs cannot be taken to the site of its run"):
+            await self._guests.deliver(order, names, OwnFolder(self._site.work, order.ref).files, tell)
+
     async def undo(self, order: Order) -> None:
         """Leave nothing in the run's folder of outputs that an earlier life of the worker has moved in part."""
-        run = self._site.run_folder(order.run, order.project)
-        await asyncio.to_thread(OwnFolder(self._site.work, order.ref).undo, run)
+        if order.run_site is None:
+            await asyncio.to_thread(OwnFolder(self._site.work, order.ref).undo, self._run_of(order))
+        else:
+            await self._guests.undo(order)
 
     async def forget(self, ref: AttemptRef) -> None:
         """Remove the folder at this site; a target elsewhere does so there."""
         with suppress(OSError):  # the site is cleaned now and then
             await asyncio.get_running_loop().run_in_executor(self._removing, OwnFolder(self._site.work, ref).remove)
+        if ref in self._guests:
+            await self._guests.forget(ref, OwnFolder(self._site.work, ref).folder)
 
     async def _send_when_they_fit(
         self, elsewhere: Elsewhere, order: Order, files: Sequence[JobFile], tell: Tell
@@ -132,17 +146,18 @@ class Carried:
         raise OSError("what has arrived there was changed at once")
 
     async def _put(self, elsewhere: Elsewhere, order: Order, missing: Sequence[JobFile], tell: Tell) -> None:
-        run, folder = self._site.run_folder(order.run, order.project), self.folder_of(order.ref)
-        distinct = {file.sha256: file for file in missing}.values()
-        before_bytes, whole = 0, binary_size_text(sum(file.size_bytes for file in distinct))
+        run, folder = self._run_of(order), self.folder_of(order.ref)
+        below = self._site.runs if order.run_site is None else self._site.work
+        travel = Travel("its inputs travel", list({file.sha256: file for file in missing}.values()), tell)
+        for file in travel:
+            async with held(partial(open_source, in_run(below, run / file.name)), os.close) as opened:
+                await elsewhere.put(folder, file, opened, travel.reach)
 
-        def sent(size_bytes: int) -> None:
-            tell(f"its inputs travel: {binary_size_text(before_bytes + size_bytes)} of {whole}")
-
-        for file in distinct:
-            async with held(partial(open_source, in_run(self._site.runs, run / file.name)), os.close) as opened:
-                await elsewhere.put(folder, file, opened, sent)
-            before_bytes += file.size_bytes
+    def _run_of(self, order: Order) -> Path:
+        """Return the folder of a run; for a guest, one that stands for it at this site."""
+        if order.run_site is None:
+            return self._site.run_folder(order.run, order.project)
+        return OwnFolder(self._site.work, order.ref).folder / "run"
 
 
 def _read(elsewhere: Elsewhere, folder: Path, file: JobFile, _start: int) -> AsyncIterator[bytes]:
@@ -157,26 +172,12 @@ def _told(what: str) -> Iterator[None]:
         raise TaskFailed(Cause.ERROR, f"{what}: {error}") from error
 
 
-def _inputs(run: Path, names: Sequence[str]) -> Sequence[JobFile]:
-    for name in names:
-        if not matching(run, name):
-            raise TaskFailed(Cause.ERROR, f"its input {name} is not in the run's folder")
-    return list(found(run, names).values())
-
-
 def _is_over(pieces: Iterator[None]) -> bool:
     return next(pieces, pieces) is pieces
 
 
 def _with(digests: Collection[str], files: Sequence[JobFile]) -> Sequence[JobFile]:
     return [file for file in files if file.kind == "file" and file.sha256 in digests]
-
-
-def _asked_for(files: Sequence[JobFile], names: Sequence[str]) -> Sequence[JobFile]:
-    """Return the files that belong to these outputs: the other host could name any, and any number, at any depth."""
-    if len(files) > MOST_FILES:
-        raise OSError(f"its host offers more than {MOST_FILES:,} files")
-    return [file._replace(mode=file.mode & 0o777) for file in belonging(files, names)]
 
 
 def _is_here(run: Path, folder: Path, file: JobFile) -> bool:

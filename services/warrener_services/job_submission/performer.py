@@ -52,8 +52,8 @@ AT_ONCE = 100
 class JobPerformer:
     """Performs tasks of the kind `job` on one target.
 
-    `worker` stands in each note: workers of one site share the folder of attempts, and each recovers its own. `runs`
-    has the folders of runs at the jobs' place, if that is not the site of this worker.
+    `worker` stands in each note: workers of one site share the folder of attempts, and each recovers its own.
+    `carried` is needed if jobs or their runs have their folders elsewhere than at the site of this worker.
     Jobs at this site get PATH, HOME, LANG and TMPDIR of this program; jobs elsewhere get those of their host.
     """
 
@@ -66,13 +66,14 @@ class JobPerformer:
         *,
         site: Site,
         worker: WorkerName,
-        runs: Site | None = None,
+        carried: Carried | None = None,
         keep_logs: Callable[[], timedelta] = lambda: timedelta(days=1),
     ) -> None:
         self._target = target
         self.leased = isinstance(target, Leased)
         self._watch = Watch(target)
-        self._carried = Carried(target, site, runs)
+        self._carried = carried or Carried(target, site)
+        runs = self._carried.there
         self._secrets = secrets_folder
         self._site, self._runs = site, runs
         self._worker = worker
@@ -126,9 +127,18 @@ class JobPerformer:
         output = await _despite_stop(assignment, progress.patiently(reading))
         assignment.runs_since_s = float("inf")
         if section.names_files:
-            await self._carried.fetch(assignment.order, section.outputs)
-            await _uninterrupted(self._carried.hand_over(assignment.order, section.outputs))
+            await self._hand_over(assignment, section.outputs)
         return output
+
+    async def _hand_over(self, assignment: Assignment, outputs: Sequence[str]) -> None:
+        order, came_to = assignment.order, assignment.progress
+        await self._carried.fetch(order, outputs)
+        if order.run_site is None:
+            await _uninterrupted(self._carried.hand_over(order, outputs))
+        elif outputs:
+            _heed_stop(assignment)  # no second one would end a wait for that site
+            await self._carried.deliver(order, outputs, partial(tell_wait, assignment))
+            assignment.progress = came_to
 
     async def extended(self, assignment: Assignment) -> None:
         started = self._started.get(assignment.ref)

@@ -24,14 +24,19 @@ from warrener.targets.control_groups import find_groups
 from warrener.targets.keepers import KeeperFolder
 from warrener.targets.local import LocalTarget
 from warrener.targets.remote.by_ssh import at_url
-from warrener.targets.remote.cached_files import CACHE_BYTES
+from warrener.targets.remote.cached_files import CACHE_BYTES, CachedFiles
 from warrener.targets.remote.channel import Connect
+from warrener.targets.remote.run_folders import RunFolders
 from warrener.targets.remote.target import RemoteTarget
 from warrener.worker.program import site_of, worker_name
 
+from .carried import Carried
+from .guests import Guests
+from .other_site import OtherSite
+
 
 class JobsPlace(Closing):
-    """This host or another one, by itself or by a batch system. All that it opens shares one SSH connection."""
+    """This host or another one, by itself or by a batch system. All that it opens there shares one connection."""
 
     def __init__(self, settings: Settings) -> None:
         self.settings, there = settings, urlsplit(settings.jobs_at)
@@ -41,9 +46,27 @@ class JobsPlace(Closing):
         self.site = Site(settings.site, Path(there.path)) if settings.jobs_at else site_of(settings)
         """The folders as the jobs see them."""
         self._hosts = SshHosts(settings.ssh_folder, key=settings.ssh_key_file, user=there.username or settings.account)
+        self._cache_bytes = CACHE_BYTES if settings.keep_inputs is None else settings.keep_inputs
+        self._other_hosts: list[SshHosts] = []
+        self.other_sites = {name: self._other_site(name, url) for name, url in settings.ways_to_sites.items()}
 
     async def close(self) -> None:
-        await self._hosts.close()
+        for hosts in (self._hosts, *self._other_hosts):
+            await hosts.close()
+
+    def carried(self, target: Target) -> Carried:
+        """Return what brings the files of jobs here, and takes their outputs back."""
+        site = site_of(self.settings)
+        guests = Guests(self.other_sites, CachedFiles(site.inputs, self.worker, self._cache_bytes))
+        return Carried(target, site, self.site if self.settings.jobs_at else None, guests)
+
+    def _other_site(self, name: str, url: str) -> OtherSite:
+        hosts = SshHosts(self.settings.ssh_folder, key=self.settings.ssh_key_file, user=urlsplit(url).username or "")
+        self._other_hosts.append(hosts)
+        said = {"site": name, "is_there": True, "python_setting": "WARRENER_OTHER_SITES_PYTHON"}
+        return OtherSite(
+            name, at_url(hosts, url, self.settings.other_sites_python, program=RunFolders.__module__, **said)
+        )
 
     def way(self, **said: Any) -> Connect:
         """Return what starts a program on the host behind SSH, as `by_ssh` does."""
@@ -57,8 +80,7 @@ class JobsPlace(Closing):
         if settings.jobs_at:
             connect = self.way(
                 worker=self.worker, orphan_after_s=orphan_after_s, batch_system=settings.batch_system, options=options,
-                env={}, patience={}, heeds_s=HEEDS_S,
-                cache_bytes=CACHE_BYTES if settings.keep_inputs is None else settings.keep_inputs,
+                env={}, patience={}, heeds_s=HEEDS_S, cache_bytes=self._cache_bytes,
             )  # fmt: skip
             remote = RemoteTarget(connect, SystemRandom())
             return remote, remote

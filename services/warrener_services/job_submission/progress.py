@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Executor
 from datetime import UTC, datetime
 from typing import Final, TypeVar
@@ -12,17 +12,37 @@ from typing import Final, TypeVar
 from warrener.errors import Unavailable
 from warrener.performer import Assignment
 from warrener.rules.progress import Reached, plain, reach, read_line
-from warrener.target import Recorded
+from warrener.target import JobFile, Recorded
+from warrener.values.sizes import binary_size_text
 
 from .redaction import Redaction
 
 T = TypeVar("T")
+Tell = Callable[[str], None]
+"""Takes a sentence for people about the files that a job waits for."""
 _EVERY_S: Final = 2.0
 
 
 def tell_wait(assignment: Assignment, reason: str) -> None:
     """Show what a job waits for, in the place of its progress."""
     assignment.progress = Reached(None, plain(reason), time.monotonic())
+
+
+class Travel:
+    """Goes through files that travel one after another, and tells how far all of them are."""
+
+    def __init__(self, what: str, files: Sequence[JobFile], tell: Tell) -> None:
+        self._what, self._files, self._tell = what, files, tell
+        self._before_bytes, self._whole = 0, binary_size_text(sum(file.size_bytes for file in files))
+
+    def __iter__(self) -> Iterator[JobFile]:
+        for file in self._files:
+            yield file
+            self._before_bytes += file.size_bytes
+
+    def reach(self, size_bytes: int) -> None:
+        """Note how much of the present file has arrived."""
+        self._tell(f"{self._what}: {binary_size_text(self._before_bytes + size_bytes)} of {self._whole}")
 
 
 class JobProgress:

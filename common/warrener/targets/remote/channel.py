@@ -53,7 +53,7 @@ def understood() -> Iterator[None]:
     try:
         yield
     except (ValueError, TypeError, KeyError, OverflowError) as error:
-        raise Nonsense("the host of the jobs answers what nobody understands") from error
+        raise Nonsense("the other host answers what nobody understands") from error
 
 
 class Channel:
@@ -81,7 +81,8 @@ class Channel:
                     word = await self._word()
         except Exception as error:
             self.close()
-            raise Unavailable("Python 3.11 or newer does not answer there; WARRENER_JOBS_PYTHON names it") from error
+            setting = said.get("python_setting", "WARRENER_JOBS_PYTHON")
+            raise Unavailable(f"Python 3.11 or newer does not answer there; {setting} names it") from error
         if word != "ready":
             self.close()
             old, why = word.removeprefix("old "), word.removeprefix("broken ")
@@ -142,7 +143,7 @@ class Channel:
                 if answered is not None and not answered.done():
                     answered.set_result(answer)
         except Exception as error:  # noqa: BLE001 - each way to a host has errors of its own
-            log.info("the channel to the host of the jobs was cut", reason=in_short(error))
+            log.info("the channel to another host was cut", reason=in_short(error))
         finally:
             self.is_cut = True
             self._fail()

@@ -21,7 +21,7 @@ _OURS = (
     "__init__.py", "errors.py", "ids.py", "target.py", "files/*.py", "values/__init__.py", "values/sizes.py",
     "targets/*.py", "targets/batch/*.py", "targets/batch/systems/*.py", "targets/remote/__init__.py",
     "targets/remote/answering.py", "targets/remote/cached_files.py", "targets/remote/serve.py",
-    "targets/remote/survey.py", "targets/remote/wire.py",
+    "targets/remote/run_folders.py", "targets/remote/survey.py", "targets/remote/wire.py",
     "environments/__init__.py", "environments/completeness.py", "environments/uses.py", "housekeeping/__init__.py",
     "housekeeping/cleaner.py", "housekeeping/cleaning.py", "housekeeping/leftovers.py", "housekeeping/retention.py",
 )  # fmt: skip
@@ -39,6 +39,8 @@ if sys.version_info < (3, 11):
 root = pathlib.Path(said["root"])
 place = root / "bin" / said["digest"]
 try:
+    if said.get("is_there"):
+        root.stat()
     wrong = [name for name, digest in said["modules"].items() if not is_whole(place / name, digest)]
     if wrong:
         say(b"send")

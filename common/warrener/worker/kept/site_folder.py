@@ -10,8 +10,7 @@ from pathlib import Path
 import structlog
 
 from warrener.files.regular import read_regular
-
-FILE = "site-id"
+from warrener.files.site import ID_FILE
 
 log = structlog.get_logger("warrener.worker")
 
@@ -21,7 +20,7 @@ def site_folder_id(root: Path) -> str:
 
     Empty if that fails. An older folder has a smaller id.
     """
-    path = root / FILE
+    path = root / ID_FILE
     try:
         if not path.exists():
             _make(path)
@@ -35,7 +34,7 @@ def site_folder_id(root: Path) -> str:
 def _make(path: Path) -> None:
     """Write a new id, unless another host is quicker: only one host can make the link, also on NFS."""
     path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    draft = path.with_name(f".{FILE}.{secrets.token_hex(4)}")
+    draft = path.with_name(f".{ID_FILE}.{secrets.token_hex(4)}")
     try:
         draft.write_text(f"{int(time.time() * 1000):012x}{secrets.token_hex(4)}\n", encoding="ascii")
         os.link(draft, path)

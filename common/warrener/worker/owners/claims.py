@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 
 from warrener.ids import AttemptRef, shard_of
-from warrener.messages.orders import Answers, Order, Refusal
+from warrener.messages.orders import Answers, Order, Refusal, RunSite
 from warrener.messages.reports import Claim, Claims
 from warrener.messages.topology import REPORTS
 from warrener.patience import Pauses
@@ -28,6 +28,7 @@ class Granted:
 
     token: str
     claimed_s: float
+    run_site: RunSite | None = None
 
 
 @dataclass(slots=True, eq=False)
@@ -72,7 +73,7 @@ class OpenClaims:
         for grant in answers.grants:
             question = self._open.get(grant.ref)
             if question is not None and grant.seq in question.sent_s and not question.answer.done():
-                question.answer.set_result(Granted(grant.token, question.sent_s[grant.seq]))
+                question.answer.set_result(Granted(grant.token, question.sent_s[grant.seq], grant.run_site))
         for refusal in answers.refusals:
             question = self._open.get(refusal.ref)
             if question is not None and refusal.seq in question.sent_s and not question.answer.done():

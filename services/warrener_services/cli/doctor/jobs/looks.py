@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import closing
@@ -16,6 +17,7 @@ from warrener.target import Job
 from warrener.workflows.targets_file.described import NOTHING, Described, TargetFields, read_described
 from warrener_services.cli.doctor.findings import Condition, Finding, fault, unused, warning, well
 from warrener_services.cli.screen import say_aside
+from warrener_services.job_submission.other_site import OtherSite
 from warrener_services.job_submission.place import JobsPlace
 
 from .host import judge_accounts, judge_host, judge_keeper, try_programs
@@ -25,6 +27,7 @@ from .visit import SURVEY, Visit
 
 ABOUT = "host of the jobs"
 _TEST_JOB_S = 60.0
+_SITE_S = 25.0
 
 _Further = Callable[[Visit], AsyncIterator[Finding]]
 
@@ -32,7 +35,7 @@ _Further = Callable[[Visit], AsyncIterator[Finding]]
 async def look(settings: Settings) -> list[Finding]:
     """Look at the host and at its batch system."""
     if not settings.jobs_at and not settings.batch_system:
-        return [unused(ABOUT, "it is that of their worker, without a batch system")]
+        return [unused(ABOUT, "it is that of their worker, without a batch system"), *await _other_sites(settings)]
     return [finding async for finding in _visited(settings, None)]
 
 
@@ -51,6 +54,8 @@ def check(settings: Settings, *, job_within_s: float | None) -> AsyncIterator[Fi
 
 async def _visited(settings: Settings, further: _Further | None) -> AsyncIterator[Finding]:
     """Yield the findings of one visit. The further looks are left out behind a fault, which they would only repeat."""
+    for finding in await _other_sites(settings):
+        yield finding
     async with JobsPlace(settings) as place:
         try:
             channel = await place.way(program=SURVEY)() if settings.jobs_at else None
@@ -66,6 +71,19 @@ async def _visited(settings: Settings, further: _Further | None) -> AsyncIterato
             yield fault(ABOUT, str(error), "see docs/operating/clusters.md")
         except OSError as error:
             yield fault(ABOUT, str(error), f"let our user write to {place.site.root}, or make room there")
+
+
+async def _other_sites(settings: Settings) -> list[Finding]:
+    async with JobsPlace(settings) as place:
+        return await asyncio.gather(*map(_other_site, place.other_sites.values()))
+
+
+async def _other_site(site: OtherSite) -> Finding:
+    try:
+        await asyncio.wait_for(site.check(), _SITE_S)
+    except (WarrenerError, OSError) as error:
+        return fault(f"site {site.name}", str(error) or "it gives no answer", "see docs/operating/sites.md")
+    return well(f"site {site.name}", "its folder is reached, so jobs of its runs can work here")
 
 
 async def _seen(visit: Visit, noise_bytes: int) -> AsyncIterator[Finding]:
