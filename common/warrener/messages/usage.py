@@ -44,6 +44,8 @@ class Progress(Part):
     words: Annotated[str, Field(max_length=MOST_WORDS), Storable] = ""
     left_s: Seconds | None = None
     """How long it will still take at its pace so far, counted from the sending."""
+    waits: bool = False
+    """Whether the words say what it waits for: its target, say, or its files."""
 
 
 class KnownProgress(Part):
@@ -53,6 +55,7 @@ class KnownProgress(Part):
     words: Annotated[str, Field(max_length=MOST_WORDS)] = ""
     at: Instant
     ends_at: Instant | None = None
+    waits: bool = False
 
 
 def read_progress(text: str | None) -> KnownProgress | None:

@@ -32,6 +32,8 @@ class Reached:
     at_s: float
     from_share: float = 0.0
     from_s: float = 0.0
+    waits: bool = False
+    """Whether the words are those of its worker, and say what the attempt waits for."""
 
     def left_s(self, now_s: float) -> float | None:
         """Return how long the attempt will still take at its pace so far; None if that cannot be told."""
@@ -77,7 +79,7 @@ def reach(before: Reached | None, share: float | None, words: str, now_s: float)
     After a step back it is counted anew.
     """
     if share is None:
-        return Reached(None, words, now_s) if before is None else replace(before, words=words)
+        return Reached(None, words, now_s) if before is None else replace(before, words=words, waits=False)
     if before is None or before.share is None or share < before.share:
         return Reached(share, words, now_s, share, now_s)
     return replace(before, share=share, words=words, at_s=now_s)

@@ -42,7 +42,8 @@ def as_sent(reached: Reached | None) -> Progress | None:
     """Write how far an attempt is now."""
     if reached is None:
         return None
-    return Progress(share=reached.share, words=reached.words, left_s=reached.left_s(time.monotonic()))
+    left_s = reached.left_s(time.monotonic())
+    return Progress(share=reached.share, words=reached.words, left_s=left_s, waits=reached.waits)
 
 
 def as_held(ref: AttemptRef, token: str, boot: BootId, who: Identity) -> Held:

@@ -23,6 +23,7 @@ from warrener.messages.logs import WholeLog
 from warrener.messages.orders import Order
 from warrener.messages.usage import Asked, Used
 from warrener.performer import Assignment
+from warrener.rules.progress import Reached
 from warrener.runtime.crash import crash_point
 from warrener.target import Ended, Job, Leased, Lost, Postponed, Recorded, Started, Target
 from warrener.values.json_text import Json
@@ -138,7 +139,7 @@ class JobPerformer:
         elif outputs:
             _heed_stop(assignment)  # no second one would end a wait for that site
             await self._carried.deliver(order, outputs, partial(tell_wait, assignment))
-            assignment.progress = came_to
+            assignment.progress = came_to or Reached(None, "", 0.0)  # without one, the last words would stay
 
     async def extended(self, assignment: Assignment) -> None:
         started = self._started.get(assignment.ref)

@@ -25,7 +25,7 @@ _EVERY_S: Final = 2.0
 
 def tell_wait(assignment: Assignment, reason: str) -> None:
     """Show what a job waits for, in the place of its progress."""
-    assignment.progress = Reached(None, plain(reason), time.monotonic())
+    assignment.progress = Reached(None, plain(reason), time.monotonic(), waits=bool(reason))
 
 
 class Travel:

@@ -71,7 +71,7 @@ async def why_of_task(run: TheRun, name: TheTask, gateway: TheGateway) -> Waitin
         row, task, needs = find_task(tx, run, its_map or name)
         deaths = sum(death.task == task.ref for death in tx.restraints.deaths([task.shard]))
         workers, limits = standing(heard, tx, now), limits_of(tx, [task])
-        says, attempts = last_words(tx, [task]).get(task.n, ""), tx.tasks.attempts(task.ref)
+        says, attempts = last_words(tx, [task]).get(task.n), tx.tasks.attempts(task.ref)
         around = around_of(tx, row, [task])
         sentence = why(task, row, needs, attempts, workers, now, deaths=deaths, limits=limits, says=says, around=around)
         if its_map is not None:

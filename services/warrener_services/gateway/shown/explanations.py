@@ -13,6 +13,7 @@ from warrener.client.views.fleet import LimitView, WorkerView
 from warrener.kinds import PROGRAMS, SITE_BOUND, Kind
 from warrener.lanes import BOUND, OF_ACCOUNT, target_of
 from warrener.messages.heartbeats import MISSED_AFTER
+from warrener.messages.usage import KnownProgress
 from warrener.rules.ordering import NEVER
 from warrener.runs import RunState, site_name
 from warrener.states import State
@@ -37,7 +38,7 @@ def why(  # noqa: PLR0911, PLR0917 - a sentence for each state
     *,
     deaths: int = 0,
     limits: Mapping[str, LimitView] | None = None,
-    says: str = "",
+    says: KnownProgress | None = None,
     around: Around | None = None,
 ) -> str:
     """Explain why a task waits, and what would release it.
@@ -60,7 +61,7 @@ def why(  # noqa: PLR0911, PLR0917 - a sentence for each state
         case State.ORDERED:
             return _ordered(task, workers, now)
         case State.RUNNING:
-            return _running(task, attempts, workers, now) + (f" It says: {says.rstrip('.')}." if says else "") + remade
+            return _running(task, attempts, workers, now, says) + remade
         case State.UNREACHABLE:
             return _unreachable(task, workers, now)
         case State.CANCELLING:
@@ -286,11 +287,20 @@ def _ordered(task: TaskRow, workers: Sequence[WorkerView], now: datetime) -> str
     return f"It was ordered {to}at {since(task.ordered_at, now)} and waits for a worker to start it{anew}."
 
 
-def _running(task: TaskRow, attempts: Sequence[AttemptRow], workers: Sequence[WorkerView], now: datetime) -> str:
+def _running(
+    task: TaskRow,
+    attempts: Sequence[AttemptRow],
+    workers: Sequence[WorkerView],
+    now: datetime,
+    says: KnownProgress | None,
+) -> str:
     holder = next((worker for worker in workers if worker.name == task.worker), None)
     if holder is not None and (holder.state == "gone" or now - holder.heard_at > MISSED_AFTER):
         return _unreachable(task, workers, now)
-    return f"It runs on {task.worker} since {since(task.started_at, now)}{_limit(task, attempts)}."
+    held, words = f"{task.worker} since {since(task.started_at, now)}", says.words.rstrip(".") if says else ""
+    if says is not None and says.waits:
+        return f"It is with {held}, which says: {words}."
+    return f"It runs on {held}{_limit(task, attempts)}." + (f" It says: {words}." if words else "")
 
 
 def _limit(task: TaskRow, attempts: Sequence[AttemptRow]) -> str:

@@ -20,7 +20,7 @@ from warrener.client.views.runs import RunDetail, RunView
 from warrener.client.views.tasks import AttemptView, ItemsView, StrayView, TaskDetail, TaskView
 from warrener.errors import Conflict, NotFound
 from warrener.ids import AttemptRef, TaskRef
-from warrener.messages.usage import read_progress, read_used
+from warrener.messages.usage import KnownProgress, read_progress, read_used
 from warrener.runs import FINAL, site_name
 from warrener.states import HELD, State
 from warrener.store import Transaction
@@ -166,11 +166,11 @@ def task_views(
     return shown(rows, lambda row: task_view(row, maps.get(row.n), said.get(row.attempt_ref)))
 
 
-def last_words(tx: Transaction, rows: Sequence[TaskRow]) -> Mapping[int, str]:
+def last_words(tx: Transaction, rows: Sequence[TaskRow]) -> Mapping[int, KnownProgress]:
     """Return what running tasks of a run said last on their progress, by their numbers."""
     attempts = {row.attempt_ref for row in rows if row.state in HELD}
     return {
-        one.n: progress.words
+        one.n: progress
         for one in tx.tasks.usage([row.ref for row in rows if row.state in HELD])
         if AttemptRef(one.run, one.n, one.attempt) in attempts
         and (progress := read_progress(one.progress)) is not None

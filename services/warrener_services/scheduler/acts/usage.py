@@ -41,13 +41,13 @@ def last_progress(tick: Tick, rows: Sequence[TaskRow]) -> dict[TaskRef, str]:
         return {}
     found = [*tick.tx.tasks.usage(again), *tick.usage.values()]
     known = {TaskRef(one.run, one.n): read_progress(one.progress) for one in found if one.progress is not None}
-    return {ref: line_of(one.share, one.words) for ref, one in known.items() if one is not None and ref in again}
+    return {ref: line_of(one.share, one.words) for ref, one in known.items() if one and not one.waits and ref in again}
 
 
 def _known(tick: Tick, said: Progress) -> KnownProgress:
     ends_at = None if said.left_s is None else tick.now + timedelta(seconds=said.left_s)
-    return KnownProgress(share=said.share, words=said.words, at=tick.now, ends_at=ends_at)
+    return KnownProgress(share=said.share, words=said.words, at=tick.now, ends_at=ends_at, waits=said.waits)
 
 
 def _written(progress: KnownProgress) -> str:
-    return progress.model_dump_json(exclude_none=True)
+    return progress.model_dump_json(exclude_none=True, exclude=None if progress.waits else {"waits"})

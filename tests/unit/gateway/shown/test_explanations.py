@@ -9,6 +9,7 @@ import pytest
 
 from warrener.client.views.fleet import WorkerView
 from warrener.ids import RunId, WorkerName
+from warrener.messages.usage import KnownProgress
 from warrener.rules.ordering import NEVER
 from warrener.states import State
 from warrener.store.intents import REMAKE, Intervention
@@ -45,7 +46,7 @@ def worker(name: str = "job-a", **fields: Any) -> WorkerView:
 
 
 def said(
-    row: TaskRow, *, of: RunRow | None = None, needs: Any = (), attempts: Any = (), workers: Any = (), says: str = ""
+    row: TaskRow, *, of: RunRow | None = None, needs: Any = (), attempts: Any = (), workers: Any = (), says: Any = None
 ) -> str:
     sentence = why(row, of or run(), needs, attempts, workers, NOW, says=says)
     assert sentence.endswith(".")
@@ -197,7 +198,9 @@ def test_a_task_in_flight_says_where_and_since_when() -> None:
     assert "by 12:00:55 UTC, it is ordered again" in said(ordered)
     row = task(state=State.RUNNING, worker=WorkerName("job-a"), started_at=NOW - timedelta(minutes=5))
     assert said(row) == "It runs on job-a since 11:55:00 UTC (5 min ago)."
-    assert said(row, says="job 7 is held there").endswith("(5 min ago). It says: job 7 is held there.")
+    assert said(row, says=KnownProgress(words="meshing", at=NOW)).endswith("(5 min ago). It says: meshing.")
+    waiting = said(row, says=KnownProgress(words="job 7 is held there", at=NOW, waits=True))
+    assert ("runs" in waiting, waiting.endswith("which says: job 7 is held there.")) == (False, True)
 
 
 @pytest.mark.parametrize(("on_lost", "then"), [("retry", "placed anew"), ("fail", "it fails"), ("hold", "cancel")])
