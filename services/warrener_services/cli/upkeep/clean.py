@@ -117,7 +117,7 @@ def _cleaning(settings: Settings, *, is_far: bool) -> Iterator[Cleaning | FarCle
         with asyncio.Runner() as runner:
             place, wait = JobsPlace(settings), runner.get_loop().run_until_complete
             try:
-                yield FarCleaning(wait(place.way(program=CLEANER)()), _asking(client.ends), wait)
+                yield FarCleaning(wait(place.way(program=CLEANER, is_there=True)()), _asking(client.ends), wait)
             finally:
                 wait(place.close())
 
