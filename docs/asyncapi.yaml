@@ -2182,6 +2182,10 @@ components:
           - type: 'null'
           default: null
           title: Ends At
+        waits:
+          default: false
+          title: Waits
+          type: boolean
       required:
       - at
       title: KnownProgress
@@ -2707,6 +2711,10 @@ components:
           - type: 'null'
           default: null
           title: Left S
+        waits:
+          default: false
+          title: Waits
+          type: boolean
       title: Progress
       type: object
     Receipt:

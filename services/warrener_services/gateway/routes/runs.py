@@ -220,7 +220,7 @@ async def why_of_run(run: TheRun, gateway: TheGateway) -> WaitingPage:
 
         def sentence_of(task: TaskRow) -> str:
             needs, attempts = [by_n[n] for n in upstream.get(task.n, ())], tx.tasks.attempts(task.ref)
-            told: dict[str, Any] = {"deaths": deaths[task.n], "limits": limits, "says": words.get(task.n, "")}
+            told: dict[str, Any] = {"deaths": deaths[task.n], "limits": limits, "says": words.get(task.n)}
             return why(task, row, needs, attempts, workers, now, around=around, **told)
 
         sentences = [
