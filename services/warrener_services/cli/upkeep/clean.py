@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Annotated
@@ -216,4 +217,5 @@ def _counted(going: Sequence[Going]) -> str:
     from warrener.values.sizes import size_text
 
     size = size_text(sum(one.found.size_bytes for one in going))
-    return f"{len(going):,} folder{'s' * (len(going) != 1)} with {size}"
+    kinds = Counter("file" if one.found.what == "input" else "folder" for one in going) or {"folder": 0}
+    return " and ".join(f"{count:,} {kind}{'s' * (count != 1)}" for kind, count in kinds.items()) + f" with {size}"
