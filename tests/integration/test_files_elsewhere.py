@@ -230,3 +230,10 @@ async def test_a_job_has_all_inputs_though_its_folder_was_given_back_unheard(wor
     folder = carried.folder_of(second.ref)
     await carried.bring(second.order, ["cached", "new"], lambda _: shutil.rmtree(folder.parent))
     assert sorted(path.name for path in folder.iterdir()) == ["cached", "new"]
+
+
+async def test_a_job_goes_on_from_the_state_that_it_has_saved_there(worker: Worker) -> None:
+    script = 'cd "$WARRENER_CHECKPOINT"; [ -z "$WARRENER_RESUME" ] || exec cat state; echo half > state; exit 85'
+    assert (await worker.failure(worker.assignment(script, checkpoint={"exit": 85}))).exit_code == 85
+    await worker.performer.perform(worker.assignment(script, checkpoint={"exit": 85}, attempt=2))
+    assert worker.said["stdout"] == "half\n"

@@ -24,7 +24,7 @@ from warrener.errors import Fenced
 from warrener.files.regular import disk_time_s, entered, open_regular, read_regular, replace_regular, sync_disk
 from warrener.ids import AttemptRef, RunId
 from warrener.target import Ended, Job, Lost, PartEnd, Started, Used
-from warrener.targets.job_files import write_files
+from warrener.targets.job_files import with_state, write_files
 from warrener.targets.keepers import KeeperFolder
 from warrener.targets.processes import NOBODY, Process, boot, end_leftovers, lives, tell, works_in
 
@@ -64,7 +64,7 @@ def record_intent(
     another worker is the `keeper`. An earlier intent that no runner has taken is written anew, without the job's files.
     """
     output = _own_output(folder)
-    said = _spec(job, output, groups) + as_records([*_looks(heeds_s, news, keeper), f"note={note}"])
+    said = _spec(with_state(job), output, groups) + as_records([*_looks(heeds_s, news, keeper), f"note={note}"])
     if folder.exists():
         if not has_runner(folder):  # the earlier intent may be damaged
             if keeper is not None:

@@ -5,10 +5,23 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 
 from warrener.errors import Cause, TaskFailed
 from warrener.files.regular import entered, open_folder, replace_regular
+from warrener.target import Job
+
+CHECKPOINT = "WARRENER_CHECKPOINT"
+
+
+def with_state(job: Job) -> Job:
+    """Make the folder where a job saves its state, and tell the job if one is there. Raises OSError."""
+    if job.checkpoint is None or CHECKPOINT not in job.env:
+        return job
+    state = Path(job.env[CHECKPOINT])
+    state.mkdir(parents=True, exist_ok=True)
+    return replace(job, env={**job.env, "WARRENER_RESUME": "1"}) if any(state.iterdir()) else job
 
 
 def write_files(folder: Path, files: Mapping[str, str]) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from warrener.messages.orders import Order
 from warrener.target import After, Before, Checkpoint, Job
+from warrener.targets.job_files import CHECKPOINT
 from warrener.values.secrets import REFERENCE
 from warrener.workflows.sections import JobSection
 
@@ -39,9 +40,7 @@ def make_job(order: Order, section: JobSection, folder: Path, base: Mapping[str,
     if order.progress:
         own["WARRENER_LAST_PROGRESS"] = order.progress
     if section.checkpoint is not None:
-        state = folder / CHECKPOINTS / str(order.n)
-        state.mkdir(parents=True, exist_ok=True)
-        own |= {"WARRENER_CHECKPOINT": str(state)} | ({"WARRENER_RESUME": "1"} if any(state.iterdir()) else {})
+        own[CHECKPOINT] = str(folder / CHECKPOINTS / str(order.n))
     secret = section.env.keys() - plain.keys() - own.keys() - {"WARRENER_OUTPUT", "WARRENER_PROGRESS"}
     return Job(
         argv=behind(section.setup, section.argv),

@@ -321,9 +321,9 @@ async def _read(printed: JobLog, progress: JobProgress, *, ended: bool = False) 
 
 def _refuse_what_is_here(section: JobSection) -> None:
     """Refuse a job on another host if it needs folders of this one."""
-    needed = [name for name in ("environment", "checkpoint") if getattr(section, name) is not None]
-    if needed:
-        raise TaskFailed(Cause.REFUSED, f"`{needed[0]}` does not work yet for jobs on another host")
+    if section.environment is not None:
+        says = "environments are not built on hosts behind SSH; name a `program` of the target, or one that it has"
+        raise TaskFailed(Cause.REFUSED, says)
 
 
 def _used(ended: Ended | Lost, job: Job) -> Used | None:
