@@ -87,6 +87,9 @@ class _Judge:
     def _on_over(self, line: Line) -> None:
         self.verdict.trials += line.get("trials", 1)
 
+    def _on_counted(self, line: Line) -> None:
+        self.verdict.counts.update(line["names"])
+
     def _on_wrong(self, line: Line) -> None:
         self.verdict.found[line.get("kind", "unexpected")].append(line["text"])
 

@@ -9,6 +9,7 @@ Every line has `at`, seconds since boot (a clock that all hosts of one machine s
     fault      name, target, trial                            over       the same, and what came of it
     again      target, host: a program that holds jobs was started again
     figure     name, value, limit, trial, target              wrong      text: found by the campaign itself
+    counted    names: each of these has happened once more
     mail       text: handed over to the mail server of the first head
     heard      key, state: an end that a client was told of
     stored     run, key, state, n, tasks (name, kind, state, attempt, output, cause): what the store has at the end

@@ -32,6 +32,10 @@ class Trials:
         shown = None if value is None else round(value, 3)
         self.history.note("figure", name=name, value=shown, target=target, limit=limit)
 
+    def count(self, *names: str) -> None:
+        """Write down that each of these has happened once more; the verdict has the sums."""
+        self.history.note("counted", names=names)
+
     def wrong(self, text: str, kind: str = "unexpected") -> None:
         """Write down what is wrong and no line of the history shows."""
         self.history.note("wrong", text=text, kind=kind)

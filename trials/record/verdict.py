@@ -38,6 +38,8 @@ class Verdict:
         default_factory=lambda: {kind: [] for kind in ("lost", "doubled", "stuck", "unexpected", "late")}
     )
     figures: dict[str, list[float]] = field(default_factory=lambda: defaultdict(list))
+    counts: Counter[str] = field(default_factory=Counter)
+    """The campaign's own counts, such as its faults of each kind."""
     limits: dict[str, float] = field(default_factory=dict)
     seconds: float = 0.0
 
@@ -66,6 +68,7 @@ class Verdict:
             "seed": self.seed,
             "trials": self.trials,
             **{kind: len(some) for kind, some in self.found.items()},
+            **({"counts": dict(sorted(self.counts.items()))} if self.counts else {}),
             "bound_95": None if self.bound is None else round(self.bound, 5),
             "runs": self.runs,
             **{end: self.ends[end] for end in ENDS},
@@ -89,6 +92,7 @@ class Verdict:
         rows += [("tasks placed anew", f"{self.anew:,}"), ("of which ran on meanwhile", f"{self.ran_on:,}")]
         rows += [("quarantined as poison", f"{self.poisoned:,}")]
         rows += [("late reports, not applied", f"{self.strays:,}")]
+        rows += [(name.replace("_", " "), f"{count:,}") for name, count in sorted(self.counts.items())]
         for name, some in self.figures.items():
             limit = f", at most {self.limits[name]:g}" if name in self.limits else ""
             rows.append((name, f"p50 {_at(some, 0.5):g}, max {_at(some, 1.0):g} of {len(some)}{limit}"))

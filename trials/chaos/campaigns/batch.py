@@ -52,7 +52,7 @@ _PROCESSES = multiprocessing.get_context("forkserver")
 
 
 @dataclass(frozen=True, slots=True)
-class _Site:
+class BatchSite:
     """A site with its attempts; attempt n runs for `lengths_s[n]`, and exits with n."""
 
     folder: Path
@@ -93,16 +93,16 @@ class _Unreliable(Here):
         return question.read(Answer(None))
 
 
-def _live(site: _Site, seed: str, cancels: frozenset[int]) -> None:
+def _live(site: BatchSite, seed: str, cancels: frozenset[int]) -> None:
     """Be one life of the worker: start all attempts, cancel some, and write down how they end."""
     rng = Random(seed)
 
     async def one(target: BatchTarget, n: int) -> None:
-        started = await _start(target, site, n)
+        started = await start_attempt(target, site, n)
         if n in cancels:
             await asyncio.sleep(rng.uniform(0, 3))
             await target.end(started, "cancelled")
-        await _tell_end(target, site, started)
+        await tell_end(target, site, started)
 
     async def all_of_them() -> None:
         target = site.target(_Unreliable(site.env, rng))
@@ -112,7 +112,8 @@ def _live(site: _Site, seed: str, cancels: frozenset[int]) -> None:
     asyncio.run(all_of_them())
 
 
-async def _start(target: BatchTarget, site: _Site, n: int) -> Started:
+async def start_attempt(target: BatchTarget, site: BatchSite, n: int) -> Started:
+    """Start an attempt as soon as its target takes it."""
     while True:
         begun = await target.start(site.ref(n), site.job(n), note="note")
         if isinstance(begun, Started):
@@ -120,10 +121,12 @@ async def _start(target: BatchTarget, site: _Site, n: int) -> Started:
         await asyncio.sleep(begun.again_s)
 
 
-async def _tell_end(target: BatchTarget, site: _Site, started: Started) -> None:
+async def tell_end(target: BatchTarget, site: BatchSite, started: Started) -> Ended | Lost:
+    """Wait for the end of an attempt, and write it down."""
     while isinstance(state := (await target.look([started], 5))[started.ref], Seen | CannotTell):
         pass
     note(site.history, "told", run=site.run, task=started.ref.n, said=_said(state))
+    return state
 
 
 def _said(state: Ended | Lost) -> list[Any]:
@@ -137,13 +140,13 @@ class _Campaign(Trials):
     rng: Random
     deaths: int = 0
     """How often the controller was killed: it may forget what it took a moment before."""
-    sites: list[_Site] = field(default_factory=list)
+    sites: list[BatchSite] = field(default_factory=list)
 
     async def trial(self, seed: str) -> None:
         rng = Random(seed)
         lengths_s = tuple(rng.choice((0.0, 0.5, rng.uniform(0, 5))) for _ in range(rng.randint(1, 6)))
         run = RunId("".join(rng.choices("0123456789abcdef", k=16)))
-        site = _Site(self.folder / "sites" / run, self.history.path, self.slurm.env, run, lengths_s)
+        site = BatchSite(self.folder / "sites" / run, self.history.path, self.slurm.env, run, lengths_s)
         cancels = frozenset(n for n in range(len(lengths_s)) if rng.random() < 0.15)
         by_hand = rng.random() < 0.2
         site.folder.mkdir(parents=True)
@@ -164,7 +167,7 @@ class _Campaign(Trials):
                 person.cancel()
         self.over("lives", run, number)
 
-    async def _lives(self, site: _Site, rng: Random, cancels: frozenset[int]) -> None:
+    async def _lives(self, site: BatchSite, rng: Random, cancels: frozenset[int]) -> None:
         """Let lives begin, one after the other or at the same time, and kill each at a random moment."""
 
         async def one(number: int) -> None:
@@ -177,22 +180,22 @@ class _Campaign(Trials):
 
         await asyncio.gather(*(one(number) for number in range(rng.randint(1, 3))))
 
-    async def _last_life(self, site: _Site) -> None:
+    async def _last_life(self, site: BatchSite) -> None:
         target = site.target()
         await target.found()
-        started = await asyncio.gather(*(_start(target, site, n) for n in range(len(site.lengths_s))))
-        await asyncio.gather(*(_tell_end(target, site, one) for one in started))
+        started = await asyncio.gather(*(start_attempt(target, site, n) for n in range(len(site.lengths_s))))
+        await asyncio.gather(*(tell_end(target, site, one) for one in started))
         for one in started:
             await target.forget(one)
 
-    async def _submit_again(self, site: _Site, rng: Random) -> None:
+    async def _submit_again(self, site: BatchSite, rng: Random) -> None:
         """Submit the first batch that appears once more, as a person or a lost answer does."""
         await until((site.folder / "batches").exists)
         for kept in await until(lambda: list(BatchFolders(site.folder / "batches").all())):
             await asyncio.sleep(rng.uniform(0, 2))
             await Here(site.env).ask(Slurm().submit(kept.batch))
 
-    async def _cancel_by_hand(self, site: _Site, rng: Random) -> None:
+    async def _cancel_by_hand(self, site: BatchSite, rng: Random) -> None:
         await asyncio.sleep(rng.uniform(0.5, 5))
         rows = await Here(site.env).ask(Slurm().look())
         names = {kept.batch.name for kept in BatchFolders(site.folder / "batches").all()}
@@ -200,7 +203,7 @@ class _Campaign(Trials):
             row = rng.choice(ours)
             await Here(site.env).ask(Slurm().cancel(row.batch_id, [row.member.place]))
 
-    async def _judge(self, site: _Site, cancels: frozenset[int], *, by_hand: bool, forgetful: bool) -> None:
+    async def _judge(self, site: BatchSite, cancels: frozenset[int], *, by_hand: bool, forgetful: bool) -> None:
         lines = [line for line in read(self.history.path) if line.get("run") == site.run]
         for n in range(len(site.lengths_s)):
             starts = sum(line["what"] == "start" and line["task"] == str(n) for line in lines)
@@ -297,7 +300,7 @@ async def _look_for_the_rest(campaign: _Campaign) -> None:
         campaign.wrong(f"left behind: {error}", "stuck")
 
 
-async def _next_job(site: _Site) -> None:
+async def _next_job(site: BatchSite) -> None:
     """Let a new life of a worker do one more job: only with a job does it ask Slurm."""
     target, ref = site.target(), site.ref(len(site.lengths_s))
     job = Job(argv=("/bin/true",), folder=site.folder / "run", env={})

@@ -48,15 +48,18 @@ _END_WITHIN_S = 120.0
 
 
 class Crew:
-    """Workers of one name for the jobs of one SSH host, with a scheduler and a gateway."""
+    """Workers of one name for the jobs of one SSH host, with a scheduler and a gateway.
 
-    def __init__(self, folder: Path, size: int = 3, slurm: SlurmServer | None = None) -> None:
+    Several `sites` on that host are targets, each with its own name and folder. Worker n belongs to site n % sites.
+    """
+
+    def __init__(self, folder: Path, size: int = 3, slurm: SlurmServer | None = None, sites: int = 1) -> None:
         settings = {"WARRENER_LEASE": f"{LEASE_S:g}s", "WARRENER_SHARD_LEASE": "4s", "WARRENER_ORDER_TIMEOUT": "15s"}
         settings["WARRENER_BATCH_SYSTEM"] = "slurm" if slurm else ""
         login: dict[str, Any] = {"SetEnv": f"SLURM_CONF={slurm.env['SLURM_CONF']}"} if slurm else {}
-        self.place, self.size = folder / "there", size
+        self.place, self.size, self.sites = folder / "there", size, sites
         self.fleet = Fleet(folder / "fleet", settings={**settings, "PYTHONPATH": _PATH})
-        self.sshd, self._folder = SshServer(folder / "sshd", **login), folder
+        self.sshd, self._folder = SshServer(folder / "sshd", MaxStartups="100", **login), folder
         self.ways: list[Proxy] = []
         self._exit = AsyncExitStack()
 
@@ -74,6 +77,7 @@ class Crew:
             self.fleet.start("scheduler", "gateway")
             for n in range(self.size):
                 self.start(n)
+                starting.callback(self.kill, n)  # `unshare` ignores SIGTERM: a stop would wait for its whole grace
             self._exit = starting.pop_all()
         return self
 
@@ -83,6 +87,12 @@ class Crew:
     def client(self) -> AsyncClient:
         return AsyncClient(f"unix:{self.fleet.state / 'gateway.sock'}", token="")
 
+    def name_of(self, n: int) -> str:
+        return NAME if self.sites == 1 else f"{NAME}{n % self.sites}"
+
+    def place_of(self, n: int) -> Path:
+        return self.place if self.sites == 1 else self.place / self.name_of(n)
+
     def start(self, n: int) -> None:
         """Start a worker, unless it runs."""
         name = f"keeper@{n}"
@@ -90,16 +100,17 @@ class Crew:
             return
         self.fleet.run(
             name, [*_ALONE, sys.executable, "-m", "warrener_services.job_submission"],
-            WARRENER_WORKER=NAME, WARRENER_HOST=f"host-{n}", WARRENER_SLOTS="50", WARRENER_KEEP_INPUTS="20MB",
+            WARRENER_WORKER=self.name_of(n), WARRENER_TARGET="" if self.sites == 1 else self.name_of(n),
+            WARRENER_HOST=f"host-{n}", WARRENER_SLOTS="50", WARRENER_KEEP_INPUTS="20MB",
             WARRENER_SSH=str(self.sshd.client), WARRENER_JOBS_PYTHON=sys.executable,
-            WARRENER_JOBS_AT=f"ssh://127.0.0.1:{self.ways[n].port}{self.place}",
+            WARRENER_JOBS_AT=f"ssh://127.0.0.1:{self.ways[n].port}{self.place_of(n)}",
         )  # fmt: skip
 
     def kill(self, n: int, *, with_its_disk: bool = False) -> None:
         """Kill -9 a worker; `with_its_disk`: what it had kept for itself is gone, too."""
         self.fleet.kill(f"keeper@{n}")
         if with_its_disk:
-            shutil.rmtree(self.fleet.state / "site" / "spool" / NAME, ignore_errors=True)
+            shutil.rmtree(self.fleet.state / "site" / "spool" / self.name_of(n), ignore_errors=True)
 
     def freeze(self, n: int) -> None:
         self.fleet.signal(f"keeper@{n}", signal.SIGSTOP)
@@ -113,10 +124,10 @@ class Crew:
     def log_of(self, n: int) -> str:
         return self.fleet.log_of(f"keeper@{n}")
 
-    def said(self) -> dict[str, Any]:
+    def said(self, site: int = 0) -> dict[str, Any]:
         """Return the last words of the keeper; empty if there are none."""
         try:
-            said: dict[str, Any] = json.loads((self.place / "keepers" / NAME / "alive").read_text())
+            said: dict[str, Any] = json.loads((self._words_of(site) / "alive").read_text())
         except (OSError, ValueError):
             return {}
         return said
@@ -124,15 +135,20 @@ class Crew:
     def stands_by(self, n: int) -> bool:
         """Tell whether a worker has looked at the words of the keeper of late."""
         try:
-            looked_s = (self.place / "keepers" / NAME / "by" / f"host-{n}").stat().st_mtime
+            looked_s = (self._words_of(n) / "by" / f"host-{n}").stat().st_mtime
         except OSError:
             return False
         return not self.has_ended(n) and time.time() - looked_s < LEASE_S / 3
 
-    async def keeper(self, *, but: int | None = None) -> int:
+    async def keeper(self, site: int = 0, *, but: int | None = None) -> int:
         """Wait until a worker keeps the jobs, another one than this, and return it."""
-        said = await until(self.said, lambda said: said.get("host", f"host-{but}") != f"host-{but}", within_s=60)
+        said = await until(
+            partial(self.said, site), lambda said: said.get("host", f"host-{but}") != f"host-{but}", within_s=60
+        )
         return int(said["host"].removeprefix("host-"))
+
+    def _words_of(self, n: int) -> Path:
+        return self.place_of(n) / "keepers" / self.name_of(n)
 
 
 @dataclass(slots=True)
@@ -149,13 +165,18 @@ class Takeovers(Trials):
         """Submit runs for ever."""
         async with self.crew.client() as client:
             while True:
-                key, tasks = f"run-{self.keys}", self.tasks()
-                self.keys += 1
-                self.history.note("submitted", key=key, expected=["succeeded"])
-                submit = partial(client.submit, {"workflow": "keepers", "tasks": tasks}, key=key)
-                run = await until(submit, despite=(Unavailable,))
-                self.history.note("accepted", key=key, run=run.id)
+                await self.submit(client, self.tasks())
                 await asyncio.sleep(self.rng.uniform(0.5, 4))
+
+    async def submit(self, client: AsyncClient, tasks: dict[str, Any]) -> str:
+        """Submit a run that has to succeed, and return its id."""
+        key = f"run-{self.keys}"
+        self.keys += 1
+        self.history.note("submitted", key=key, expected=["succeeded"])
+        submit = partial(client.submit, {"workflow": "keepers", "tasks": tasks}, key=key)
+        run = await until(submit, despite=(Unavailable,))
+        self.history.note("accepted", key=key, run=run.id)
+        return str(run.id)
 
     def tasks(self) -> dict[str, Any]:
         """Return the tasks of the next run."""
@@ -198,13 +219,18 @@ class Takeovers(Trials):
         self.over(fault, f"host-{keeper}", number)
 
     async def go_through(self, trials: int, end_within_s: float) -> None:
-        """Make so many trials under load, let all runs end, and write down what the store has."""
-        assert self.crew.fleet.postgresql is not None
-        eye, working = Eye(self.crew.fleet.postgresql.url), asyncio.create_task(self.work())
+        """Make so many trials under load, and audit them."""
+        working = asyncio.create_task(self.work())
         for _ in range(trials):
             await self.trial()
         working.cancel()
         await asyncio.wait({working})
+        await self.audit(end_within_s)
+
+    async def audit(self, end_within_s: float) -> None:
+        """Let all runs end, and write down what the store has."""
+        assert self.crew.fleet.postgresql is not None
+        eye = Eye(self.crew.fleet.postgresql.url)
         try:
             await eye.until_all_ended(end_within_s)
         except TimeoutError:

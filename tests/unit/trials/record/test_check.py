@@ -191,3 +191,8 @@ def test_a_history_without_an_end_proves_nothing(tmp_path: Path) -> None:
     path = tmp_path / "history.jsonl"
     path.write_text("".join(json.dumps({"at": 1.0, **line}) + "\n" for line in [*BEGUN, stored()]))
     assert found(check(path)) == {"unexpected": 1}
+
+
+def test_the_counts_of_a_campaign_are_summed_in_its_line(tmp_path: Path) -> None:
+    counted = [{"what": "counted", "names": names} for names in (["kills", "cuts"], ["kills"])]
+    assert verdict_of(tmp_path, *counted).line()["counts"] == {"cuts": 1, "kills": 2}
