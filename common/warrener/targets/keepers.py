@@ -45,6 +45,8 @@ class KeeperFolder:
         """The number that this process has taken."""
         self._thread = ThreadPoolExecutor(1, "keeper")
         """Its own: the common ones may read large files for minutes, and a keeper must not be silent for that."""
+        self._next_look: asyncio.Task[bool] | None = None
+        self._looking = asyncio.Lock()
 
     async def hear(self, host: str) -> Words:
         return await asyncio.get_running_loop().run_in_executor(self._thread, self._hear, host)
@@ -74,6 +76,17 @@ class KeeperFolder:
         except OSError:
             pass
         return False
+
+    async def is_fenced_now(self) -> bool:
+        """Tell the same by a look that begins after this call. Callers that come together share one."""
+        if self._next_look is None:
+            self._next_look = asyncio.create_task(self._look())
+        return await asyncio.shield(self._next_look)
+
+    async def _look(self) -> bool:
+        async with self._looking:
+            self._next_look = None
+            return await asyncio.to_thread(self.is_fenced)
 
     def _hear(self, host: str) -> Words:
         if host:

@@ -6,6 +6,7 @@ import asyncio
 import errno
 import subprocess
 import sys
+import threading
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -179,3 +180,23 @@ async def test_whatever_stands_by_there_is_told_in_a_heartbeat(tmp_path: Path) -
         hosts = one.hosts_beside()
         assert len(hosts) == MOST_BESIDE
         assert all(host.startswith("host-") for host in hosts)
+
+
+async def test_callers_share_a_check_of_the_keeper_but_none_that_began_before_them(tmp_path: Path) -> None:
+    looks, goes_on = [], threading.Event()
+
+    class Slow(KeeperFolder):
+        def is_fenced(self) -> bool:
+            looks.append(is_fenced := super().is_fenced())
+            goes_on.wait(30)
+            return is_fenced
+
+    first = Slow(tmp_path)
+    assert await first.take(1)
+    early = asyncio.gather(*(first.is_fenced_now() for _ in range(3)))
+    await until(lambda: looks)
+    assert await KeeperFolder(tmp_path).take(2)
+    late = asyncio.gather(*(first.is_fenced_now() for _ in range(3)))
+    await asyncio.sleep(0)
+    goes_on.set()
+    assert (await early, await late, looks) == ([False] * 3, [True] * 3, [False, True])

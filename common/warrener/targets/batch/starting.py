@@ -79,7 +79,7 @@ class BatchStarter:
 
     async def is_fenced(self) -> bool:
         """Tell whether another worker keeps the jobs by now; then this one may change nothing."""
-        return self._keeper is not None and await asyncio.to_thread(self._keeper.is_fenced)
+        return self._keeper is not None and await self._keeper.is_fenced_now()
 
     def avoid(self, node: str, task: TaskRef) -> None:
         """Keep the next attempts of a task off a node."""

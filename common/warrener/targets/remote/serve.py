@@ -88,7 +88,7 @@ class _Served:
     async def forget(self, ref: list[Any]) -> None:
         await self._target.forget(Started(wire.read_ref(ref), ""))
         attempt = self._target.folder_of(wire.read_ref(ref))
-        if not await asyncio.to_thread(self._keeper.is_fenced):
+        if not await self._keeper.is_fenced_now():
             await asyncio.to_thread(self._files.remove, attempt.parent.with_name("work") / attempt.name)
 
     async def read(self, ref: list[Any], place: list[Any] | None, most: int) -> Any:
