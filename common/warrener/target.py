@@ -184,6 +184,10 @@ class Lost(NamedTuple):
     """Whether the place lost it for sure, and not the job itself: its node has failed, say."""
 
 
+NEVER_BEGAN = Lost("it was ended before it began")
+"""The end of a job that was stopped while it waited: it has recorded nothing."""
+
+
 class CannotTell(NamedTuple):
     """The target does not answer; the job may be in any state."""
 

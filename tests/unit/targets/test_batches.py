@@ -177,6 +177,18 @@ async def test_a_whole_array_is_cancelled_by_one_request_and_before_parts_of_oth
     assert [argv for _, argv in reach.asked[1:]] == [("scancel", "8"), ("scancel", "7_[0-2,5]")]
 
 
+@virtual
+async def test_a_flood_of_cancels_costs_a_question_now_and_then_and_one_after_its_end() -> None:
+    reach, begun_s = Scripted(takes_all), asyncio.get_running_loop().time()
+    queue = BatchQueue(Slurm(), reach, AS_USUAL, lambda _: asyncio.sleep(0))
+    for step in range(80):
+        if step <= 30:
+            queue.ask_when_quiet()
+        queue.ask_if_due()
+        await asyncio.sleep(0.5)
+    assert [at_s - begun_s for at_s in reach.times("squeue")] == pytest.approx([0, 10.5, 16], abs=0.6)
+
+
 def test_only_a_batch_of_this_folder_counts_as_removed_and_none_while_the_folder_is_away(tmp_path: Path) -> None:
     here = tmp_path / "batches"
     kept, gone, other, untold = (f"wr{number:012}" for number in range(4))

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from warrener.ids import AttemptRef
-from warrener.target import CannotTell, Ended, Lost, Seen, State
+from warrener.target import NEVER_BEGAN, CannotTell, Ended, Lost, Seen, State
 from warrener.targets.batch.ends import ended_by_others, lost_by, without_report
 from warrener.targets.batch.folders import BatchFolders
 from warrener.targets.batch.news import NodeNews
@@ -25,6 +25,8 @@ from warrener.targets.batch.submitting import BatchPatience, Present
 from warrener.targets.batch.system import BatchMember, BatchSystem, Row
 
 _NOT_SUBMITTED: Final = Seen("waiting", "it is not submitted yet")
+_JUDGED_TOGETHER: Final = 50
+"""The verdicts of so many share one thread, and one check of the keeper."""
 
 
 @dataclass(slots=True, eq=False)
@@ -137,18 +139,18 @@ class Looker:
 
     async def _judge_changed(self, changed: Sequence[Known], answers: int) -> None:
         await self._read([one for one in changed if one.news != one.read or not self._is_as_it_was(one)])
-        for one in changed:
-            one.state = await self._judge(one)
-            one.answer = answers
-            if isinstance(one.state, CannotTell):
-                self.hear(one)  # read it again
-            elif one.is_over:
-                self._unread.discard(one)
+        for first in range(0, len(changed), _JUDGED_TOGETHER):
+            for one, state in (await self._judge(changed[first : first + _JUDGED_TOGETHER])).items():
+                one.state, one.answer = state, answers
+                if isinstance(state, CannotTell):
+                    self.hear(one)  # read it again
+                elif one.is_over:
+                    self._unread.discard(one)
         if changed:
             self._is_judged, self.present = True, self._count()
 
     def _count(self) -> Present:
-        there = [one.state for one in self._known.values() if not one.is_starting and isinstance(one.state, Seen)]
+        there = [one.state for one in self.all() if not one.is_starting and isinstance(one.state, Seen)]
         return Present(len(there), sum(state.phase == "waiting" for state in there))
 
     async def _read(self, some: Sequence[Known]) -> None:
@@ -177,20 +179,34 @@ class Looker:
             return any(row.phase == "running" for row in rows)
         return bool(rows) and len(pending(rows)) == len(rows)
 
-    async def _judge(self, one: Known) -> State:
-        signs = one.signs
-        assert signs is not None
+    async def _judge(self, some: Sequence[Known]) -> Mapping[Known, State]:
+        """Return the states of some attempts, once the new verdicts among them are written down."""
+        states: dict[Known, State] = {}
+        concluded: dict[Known, State] = {}
+        for one in some:
+            signs = one.signs
+            assert signs is not None
+            if (kept := self._kept_end(one, signs)) is not None:
+                states[one] = kept
+            elif signs.end is None:
+                concluded[one] = await self._without_end(one, signs)
+            else:
+                concluded[one] = self._ended_by_others(one, signs, signs.end)
+        if stopped := [one for one, state in concluded.items() if state is NEVER_BEGAN]:
+            concluded |= await asyncio.to_thread(lambda: {one: _closed(one, NEVER_BEGAN) for one in stopped})
+        states |= concluded
+        verdicts = {one: state for one, state in concluded.items() if isinstance(state, Ended | Lost)}
+        if verdicts and not await self._starter.is_fenced():
+            states.update(await asyncio.to_thread(_keep_all, verdicts))
+        return states
+
+    def _kept_end(self, one: Known, signs: Signs) -> State | None:
+        """Return the end that the files of an attempt have; None if they do not settle it."""
         if signs.end is not None and signs.is_over:
             return signs.end
         if signs.verdict is not None and self._queue.answers:  # the answer says what is left to cancel or to avoid
             return self._over(one, signs.verdict, self._rows_of(signs, self._starter.members_of(one.ref)))
-        if signs.end is None:
-            state = await self._without_end(one, signs)
-        else:
-            state = self._ended_by_others(one, signs, signs.end)
-        if isinstance(state, Ended | Lost) and not await self._starter.is_fenced():
-            return await asyncio.to_thread(keep_verdict, one.folder, state)
-        return state
+        return None
 
     def _ended_by_others(self, one: Known, signs: Signs, end: Ended) -> State:
         """Let the batch system say who has ended an attempt, if it does so soon."""
@@ -226,7 +242,7 @@ class Looker:
         one.never_s = self._queue.looked_s if one.never_s is None else one.never_s
         if self._queue.looked_s - one.never_s < self._patience.never:
             return Seen("waiting", why)
-        return await self._never_begins(one, Ended(0, 0.0, "refused", why))
+        return await asyncio.to_thread(_closed, one, Ended(0, 0.0, "refused", why))
 
     def _rows_of(self, signs: Signs, members: Collection[BatchMember]) -> Sequence[Row]:
         """Return the job that has an attempt, or all those that could still take it."""
@@ -241,7 +257,7 @@ class Looker:
         if one.is_starting or looked_s == float("-inf"):
             return present
         if one.told_s is not None and not signs.has_begun and looked_s > one.told_s:
-            return await self._never_begins(one, Lost("it was ended before it began"))
+            return NEVER_BEGAN  # unless a job takes it before `_judge` has closed it
         if one.shown != signs.shown:  # the batch system has forgotten it, and it runs on
             one.shown, one.gone_s = signs.shown, None
         one.gone_s = looked_s if one.gone_s is None else one.gone_s
@@ -253,7 +269,7 @@ class Looker:
             rows = [row for row in await self._queue.past(names) if row.member in members]
         said = await asyncio.to_thread(self._folders.said, names[0]) if names else ""
         end = self._over(one, without_report(rows, has_begun=signs.has_begun, said=said), rows)
-        return end if signs.has_begun else await self._never_begins(one, end)
+        return end if signs.has_begun else await asyncio.to_thread(_closed, one, end)
 
     def _over(self, one: Known, end: Ended | Lost, rows: Sequence[Row]) -> Ended | Lost:
         """Keep the next attempt off the node that has lost this one."""
@@ -262,12 +278,17 @@ class Looker:
             self._starter.avoid(node, one.ref.task)
         return end
 
-    async def _never_begins(self, one: Known, end: Ended | Lost) -> State:
-        """Return the end of an attempt that has not begun, once no job can take it any more."""
-        try:
-            return end if await asyncio.to_thread(taken_by_nobody, one.folder) else Seen("running")
-        except OSError as error:
-            return CannotTell(f"its end cannot be written down: {error}")
+
+def _closed(one: Known, end: Ended | Lost) -> State:
+    """Return the end of an attempt that has not begun, once no job can take it any more."""
+    try:
+        return end if taken_by_nobody(one.folder) else Seen("running")
+    except OSError as error:
+        return CannotTell(f"its end cannot be written down: {error}")
+
+
+def _keep_all(verdicts: Mapping[Known, Ended | Lost]) -> Mapping[Known, Ended | Lost]:
+    return {one: keep_verdict(one.folder, verdict) for one, verdict in verdicts.items()}
 
 
 def _read_all(some: Sequence[Known]) -> Sequence[Signs]:

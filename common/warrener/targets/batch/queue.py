@@ -36,6 +36,7 @@ class BatchQueue:
         self._past: dict[str, Sequence[Row]] = {}
         """The rows of each batch in the history, until the next answer."""
         self._ask_at_s = 0.0
+        self._quiet_at_s = float("inf")
         self._asking: asyncio.Task[None] | None = None
 
     def rows(self, member: BatchMember) -> Sequence[Row]:
@@ -51,12 +52,13 @@ class BatchQueue:
     def ask_soon(self) -> None:
         self._ask_at_s = min(self._ask_at_s, asyncio.get_running_loop().time() + self._patience.ask_soon)
 
-    def ask_now(self) -> None:
-        """Ask with the next look."""
-        self._ask_at_s = 0.0
+    def ask_when_quiet(self) -> None:
+        """Ask once these calls pause, or soon: a flood of cancels must not use up the questions of a whole minute."""
+        self._quiet_at_s = asyncio.get_running_loop().time() + self._patience.look
+        self.ask_soon()
 
     def ask_if_due(self) -> None:
-        is_due = asyncio.get_running_loop().time() >= self._ask_at_s
+        is_due = asyncio.get_running_loop().time() >= min(self._ask_at_s, self._quiet_at_s)
         if is_due and (self._asking is None or self._asking.done()):
             self._asking = asyncio.create_task(self._ask())
 
@@ -94,7 +96,7 @@ class BatchQueue:
     async def _ask(self) -> None:
         """Ask for all members at once. If nothing answers, what was known still counts."""
         began_s = asyncio.get_running_loop().time()
-        self._ask_at_s = began_s + self._patience.ask
+        self._ask_at_s, self._quiet_at_s = began_s + self._patience.ask, float("inf")
         rows = await self._reach.ask(self._system.look())
         self.answers += 1
         if isinstance(rows, CannotTell):

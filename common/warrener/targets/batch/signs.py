@@ -96,6 +96,8 @@ def keep_verdict(folder: Path, verdict: Ended | Lost) -> Ended | Lost:
             os.link(mine, "verdict", src_dir_fd=inside, dst_dir_fd=inside)
         finally:
             os.unlink(mine, dir_fd=inside)
+        if isinstance(verdict, Lost):  # it is the first, and no report adds to it
+            return verdict
     return _read_verdict(folder, disk.read_end(folder)) or verdict
 
 

@@ -118,7 +118,7 @@ class BatchTarget:
         self._looker.hear(known)
         if known.told_s is None:
             known.told_s = asyncio.get_running_loop().time()
-        self._queue.ask_now()  # one that waits is cancelled with the next answer
+        self._queue.ask_when_quiet()  # one that waits is cancelled with the next answer
 
     async def found(self) -> Sequence[Started]:
         found = await asyncio.to_thread(lambda: list(disk.attempts_in(self._attempts)))
@@ -128,8 +128,7 @@ class BatchTarget:
     async def forget(self, job: Started) -> None:
         if await self._starter.is_fenced():
             return
-        await asyncio.to_thread(disk.remove, self.folder_of(job.ref))
-        await asyncio.to_thread(self._looker.forget, job.ref)
+        await asyncio.to_thread(self._remove, job.ref)
         for batch in await self._starter.forget(job.ref):
             await self._queue.cancel_batch(batch)
             await asyncio.to_thread(self._folders.remove, batch)
@@ -137,6 +136,10 @@ class BatchTarget:
     def folder_of(self, ref: AttemptRef) -> Path:
         """Return the folder with an attempt's files."""
         return self._attempts / ref.file_name
+
+    def _remove(self, ref: AttemptRef) -> None:
+        disk.remove(self.folder_of(ref))
+        self._looker.forget(ref)
 
     async def _heard(self, now_s: float) -> None:
         await self._cancel_stopped(now_s)
@@ -157,6 +160,8 @@ class BatchTarget:
         if rows := [row for known in self._looker.all() for row in self._to_cancel(known, now_s)]:
             await self._queue.cancel(rows)
             self._queue.ask_soon()
+            if pending(rows):  # they are gone at once, and no runner tells of it
+                self._queue.ask_when_quiet()
 
     def _to_cancel(self, known: Known, now_s: float) -> Sequence[Row]:
         told_s, is_refused = known.told_s, isinstance(known.state, Ended) and known.state.stopped == "refused"

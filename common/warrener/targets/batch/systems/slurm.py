@@ -10,7 +10,8 @@ import math
 import os
 import re
 import shlex
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
+from functools import cache
 
 from warrener.target import AFTER_S, CannotTell, Job
 from warrener.targets.batch.system import (
@@ -170,10 +171,11 @@ def _looked(answer: Answer) -> Rows:
         return CannotTell(f"Slurm does not answer: {_shortened(answer.err) or 'in time'}")
     if _HEADER not in answer.out.lower():
         return CannotTell(f"this is no answer of Slurm: {_shortened(answer.out + answer.err) or 'nothing'}")
-    return [row for line in answer.out.splitlines() if (row := _row(line)) is not None]
+    shared = cache(str)  # the members of an array say much the same
+    return [row for line in answer.out.splitlines() if (row := _row(line, shared)) is not None]
 
 
-def _row(line: str) -> Row | None:
+def _row(line: str, shared: Callable[[str], str]) -> Row | None:
     """Read a line of `squeue` or `sacct`; None for a job that is no member of an array."""
     fields = line.split("|", 4)
     place = _PLACE.fullmatch(fields[0])
@@ -185,7 +187,8 @@ def _row(line: str) -> Row | None:
     told = f"by user {by}" if by else ("" if reason == "None" else reason)
     ended_by: EndedBy = "its node" if GIVEN_UP.fullmatch(reason) else ENDED_BY.get(word, "")
     phase = _phase(word, reason)
-    return Row(BatchMember(name, int(place[2])), place[1], fields[0], phase, word, told, node, ended_by, folder)
+    name, batch_id, word, told, folder = map(shared, (name, place[1], word, told, folder))
+    return Row(BatchMember(name, int(place[2])), batch_id, fields[0], phase, word, told, node, ended_by, folder)
 
 
 def _phase(word: str, reason: str) -> Phase:
