@@ -138,15 +138,17 @@ class Channel:
                 (length,) = wire.LENGTH.unpack(await self._answers.readexactly(wire.LENGTH.size))
                 if length > wire.MOST_BYTES:
                     break
-                answer = json.loads(await self._answers.readexactly(length))
-                answered = self._asked.get(answer["id"])
-                if answered is not None and not answered.done():
-                    answered.set_result(answer)
+                self._hand_on(json.loads(await self._answers.readexactly(length)))
         except Exception as error:  # noqa: BLE001 - each way to a host has errors of its own
             log.info("the channel to another host was cut", reason=in_short(error))
         finally:
             self.is_cut = True
             self._fail()
+
+    def _hand_on(self, answer: Mapping[str, Any]) -> None:
+        answered = self._asked.get(answer["id"])
+        if answered is not None and not answered.done():
+            answered.set_result(answer)
 
     def _fail(self) -> None:
         for answered in self._asked.values():

@@ -48,6 +48,8 @@ _FILES = TypeAdapter(list[JobFile])
 _PIECE_BYTES = 1024 * 1024
 _PIECES_AT_ONCE = 2
 """On a slow line, more of them would hold up all other questions, and their worker would seem to be silent."""
+_ENDS_AT_ONCE = 200
+"""So many jobs are ended at a time, and so many forgotten: each open question takes memory on both hosts."""
 _AGAIN_S = 30.0
 _READ_WITHIN_S = 60.0
 """How long a reader waits for an answer: it holds a thread meanwhile."""
@@ -70,6 +72,7 @@ class RemoteTarget:
         """The jobs that were told to end, with the reason, until they are forgotten."""
         self._token = 0
         self._pieces = asyncio.Semaphore(_PIECES_AT_ONCE)
+        self._ending, self._forgetting = asyncio.Semaphore(_ENDS_AT_ONCE), asyncio.Semaphore(_ENDS_AT_ONCE)
         self._flights = WeakValueDictionary[str, asyncio.Lock]()
 
     async def hear(self, host: str) -> Words:
@@ -116,7 +119,8 @@ class RemoteTarget:
 
     async def end(self, job: Started, reason: Literal["cancelled", "not yours"]) -> None:
         self._to_end[job.ref] = reason  # first: it may be forgotten before the answer comes
-        await self._ask("end", ref=job.ref, reason=reason)
+        async with self._ending:
+            await self._ask("end", ref=job.ref, reason=reason)
 
     async def found(self) -> Sequence[Started]:
         found: list[Started] = []
@@ -132,7 +136,8 @@ class RemoteTarget:
     async def forget(self, job: Started) -> None:
         self._with_secrets.pop(job.ref, None)
         self._to_end.pop(job.ref, None)
-        await self._ask("forget", ref=job.ref)
+        async with self._forgetting:
+            await self._ask("forget", ref=job.ref)
 
     async def fill(self, folder: PurePath, files: Sequence[JobFile]) -> Collection[str]:
         missing = await self._change("fill", folder=str(folder), files=list(files))

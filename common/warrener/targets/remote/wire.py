@@ -42,8 +42,8 @@ def read_job(said: dict[str, Any]) -> Job:
 
 def written_state(state: State) -> list[Any]:
     """Write the name of a state's class, and its fields."""
-    names = state._fields if isinstance(state, tuple) else [one.name for one in fields(state)]
-    return [type(state).__name__, {name: getattr(state, name) for name in names}]
+    said = state if isinstance(state, tuple) else {one.name: getattr(state, one.name) for one in fields(state)}
+    return [type(state).__name__, said]
 
 
 def written_pieces(pieces: list[Piece]) -> list[Any]:
