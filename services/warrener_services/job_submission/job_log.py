@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from functools import cached_property
 from typing import Final, Literal
 
 from warrener.performer import Assignment
@@ -28,11 +29,16 @@ class JobLog:
     def __init__(self, recorded: Recorded, assignment: Assignment, redaction: Redaction) -> None:
         self._recorded = recorded
         self._assignment = assignment
-        self._texts = {"stdout": RedactedText(redaction), "stderr": RedactedText(redaction)}
+        self._redaction = redaction
         self._left = FIRST_BYTES
         self._reading = threading.Lock()
         self._read: list[Text] = []
         self._last = ""
+
+    @cached_property
+    def _texts(self) -> dict[str, RedactedText]:
+        """Made late: thousands of jobs may wait, and print nothing."""
+        return {"stdout": RedactedText(self._redaction), "stderr": RedactedText(self._redaction)}
 
     @property
     def last_lines(self) -> str:

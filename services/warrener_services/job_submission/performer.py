@@ -25,7 +25,7 @@ from warrener.messages.usage import Asked, Used
 from warrener.performer import Assignment
 from warrener.rules.progress import Reached
 from warrener.runtime.crash import crash_point
-from warrener.target import Ended, Job, Leased, Lost, Postponed, Recorded, Started, Target
+from warrener.target import NEVER_BEGAN, Ended, Job, Leased, Lost, Postponed, Recorded, Started, Target
 from warrener.values.json_text import Json
 from warrener.worker.performing import unheard
 from warrener.workflows.sections import JobSection
@@ -48,6 +48,12 @@ LOOK_S = 0.3
 """How often the streams of a running job are looked at for its live log."""
 AT_ONCE = 100
 """With more running jobs than these, each is looked at less often, so that the looks cost no more."""
+MOST_STARTS = 1000
+"""So many new jobs are on their way to the target at a time: two full arrays. A start takes more memory than a wait,
+on both hosts, and Python gives little of it back."""
+_MOST_MADE = 100
+_NO_JOB = Job((), Path())
+_NO_SECRETS = Redaction(())
 
 
 class JobPerformer:
@@ -81,6 +87,7 @@ class JobPerformer:
         self._surroundings = clean_surroundings() if runs is None else {}
         self._started: dict[AttemptRef, Started] = {}
         self._redactions: dict[AttemptRef, Redaction] = {}
+        self._starts, self._making = asyncio.Semaphore(MOST_STARTS), asyncio.Semaphore(_MOST_MADE)
         self._whole_logs = WholeLogs(site.printed, keep_logs)
         self._readers = None if runs is None else ThreadPoolExecutor(thread_name_prefix="reading")
         """Readers of another host may wait for a login, which needs one of the common threads."""
@@ -101,11 +108,12 @@ class JobPerformer:
         if section.names_files and assignment.ref not in self._started:
             await self._carried.bring(assignment.order, section.inputs, partial(tell_wait, assignment))
             crash_point("worker.filled")
-        redaction = self._redactions[assignment.ref] = Redaction(job.secrets.values())
+        redaction = self._redactions[assignment.ref] = Redaction(job.secrets.values()) if job.secrets else _NO_SECRETS
+        del section  # thousands may wait at their target for days
         started = await self._start(assignment, job)
         crash_point("worker.started")
         assignment.runs_since_s = asyncio.get_running_loop().time()
-        job = replace(job, argv=(), env={}, secrets={}, files={})  # thousands may wait at their target for days
+        job = replace(_NO_JOB, timeout_s=job.timeout_s, resources=job.resources)  # its end needs no more
         recorded = self._target.recorded(started)
         printed = JobLog(recorded, assignment, redaction)
         progress = JobProgress(recorded, assignment, redaction, self._readers)
@@ -116,7 +124,10 @@ class JobPerformer:
             if assignment.stop is None:
                 raise
             ended = await _uninterrupted(self._end(started, assignment.stop))
-            await _uninterrupted(self._finish(started, printed, progress))
+            if ended == NEVER_BEGAN:
+                progress.wait_for(None)
+            else:
+                await _uninterrupted(self._finish(started, printed, progress))
             assignment.used = _used(ended, job)
             if isinstance(ended, Lost) or ended.stopped is not None or ended.error is not None:
                 raise
@@ -127,7 +138,7 @@ class JobPerformer:
         reading = partial(_output, assignment, job, ended, recorded, printed.last_lines, redaction=redaction)
         output = await _despite_stop(assignment, progress.patiently(reading))
         assignment.runs_since_s = float("inf")
-        if section.names_files:
+        if (section := assignment.section(JobSection)).names_files:
             await self._hand_over(assignment, section.outputs)
         return output
 
@@ -193,7 +204,7 @@ class JobPerformer:
             section = assignment.section(JobSection)
             if self._runs is not None:
                 _refuse_what_is_here(section)
-            making = asyncio.to_thread(make_job, order, section, folder, self._surroundings, self._secrets)
+            making = self._make(order, section, folder)
             job = await (making if left is None else _despite_stop(assignment, making))
             return replace(job, folder=self._carried.folder_of(order.ref)) if section.names_files else job
         except TaskFailed:
@@ -201,12 +212,16 @@ class JobPerformer:
                 await _uninterrupted(self._end(left, assignment.stop or "not yours"))
             raise
 
+    async def _make(self, order: Order, section: JobSection, folder: Path) -> Job:
+        async with self._making:
+            return await asyncio.to_thread(make_job, order, section, folder, self._surroundings, self._secrets)
+
     async def _start(self, assignment: Assignment, job: Job) -> Started:
         """Start, or join, the job, as soon as the target takes it."""
         try:
             if assignment.ref in self._started:
                 _heed_stop(assignment)
-            while isinstance(begun := await self._begin(assignment, job), Postponed):
+            while isinstance(begun := await self._begin_in_turn(assignment, job), Postponed):
                 log.info("a job waits for its target", attempt=str(assignment.ref), reason=begun.why)
                 tell_wait(assignment, begun.why)
                 await asyncio.sleep(begun.again_s)
@@ -214,6 +229,11 @@ class JobPerformer:
             if assignment.stop is None or assignment.ref not in self._started:
                 raise
         return self._started[assignment.ref]  # also one that is to stop: it may run, or have ended by itself
+
+    async def _begin_in_turn(self, assignment: Assignment, job: Job) -> Started | Postponed:
+        """Let a new job wait for its turn. A job of an earlier life may be running, and goes first."""
+        async with contextlib.nullcontext() if assignment.ref in self._started else self._starts:
+            return await self._begin(assignment, job)
 
     async def _begin(self, assignment: Assignment, job: Job) -> Started | Postponed:
         """Ask the target to take the job. A cancellation waits until the answer is known."""

@@ -31,10 +31,10 @@ class Watch:
         """Return what a job waits for at the target, by its last word; None if it does not wait."""
         return self._waiting.get(job.ref)
 
-    async def change_of(self, job: Started) -> None:
+    def change_of(self, job: Started) -> asyncio.Future[None]:
         """Wait until a job waits for something else, or no longer, or has ended; for one follower of each job."""
         change = self._changes[job.ref] = asyncio.get_running_loop().create_future()
-        await change
+        return change
 
     @property
     def running(self) -> int:
