@@ -110,7 +110,7 @@ async def _alone(folder: Path, alone: _Site) -> Mapping[str, float]:
 
 
 async def _many(many: _Site, slurm: SlurmServer, sshd: SshServer, tasks: int) -> Mapping[str, Any]:
-    before, begun_s = _requests(slurm), time.monotonic()
+    before, begun_s, idle_mib = _requests(slurm), time.monotonic(), rss_mib(os.getpid())
     performing = [asyncio.create_task(many.perform("/bin/true")) for _ in range(tasks)]
     await until(lambda: _jobs(slurm), lambda number: number >= tasks, within_s=_WITHIN_S)
     submitted_s, submitted = time.monotonic() - begun_s, _requests(slurm) - before
@@ -135,7 +135,7 @@ async def _many(many: _Site, slurm: SlurmServer, sshd: SshServer, tasks: int) ->
     cancelled = _requests(slurm) - before
     return {
         "jobs": tasks, "ends": dict(ends), "submissions": submitted["REQUEST_SUBMIT_BATCH_JOB"],
-        "submitted_s": round(submitted_s, 1),
+        "submitted_s": round(submitted_s, 1), "rss_idle_mib": round(idle_mib),
         "requests_a_minute": round(steady / steady_s * 60, 1), "cpu_percent": round(100 * busy_s / steady_s, 1),
         "rss_mib": round(memory_mib), "rss_there_mib": round(there_mib), "ran_s": round(ran_s, 1),
         "cancelled_s": round(time.monotonic() - begun_s, 1), "cancels": cancelled["REQUEST_KILL_JOB"],
