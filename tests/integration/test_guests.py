@@ -17,14 +17,14 @@ from jobs import Worker
 from ssh_servers import shared_sshd
 from trials.servers.proxy import Proxy
 from waiting import until
-from warrener.errors import Cause
-from warrener.messages.orders import Order, RunSite
+from warrener.errors import Cause, Unavailable
+from warrener.messages.orders import RunSite
 from warrener.performer import Assignment
 from warrener.settings import Settings
 from warrener.worker.kept.site_folder import site_folder_id
 from warrener_services.cli.doctor.findings import Condition
 from warrener_services.cli.doctor.jobs.looks import look
-from warrener_services.job_submission.other_site import OtherSite
+from warrener_services.job_submission.guests.other_site import Guest, OtherSite
 from warrener_services.job_submission.performer import JobPerformer
 from warrener_services.job_submission.place import JobsPlace
 
@@ -57,6 +57,9 @@ class TwoSites:
         )
         return worker
 
+    def left(self, west: Worker) -> list[Path]:
+        return [*west.site.work.iterdir(), *self.east.site.work.iterdir(), *west.site.guests.glob("*/*")]
+
     def guest(self, worker: Worker, script: str, *, patience_s: float | None = None, **more: Any) -> Assignment:
         assignment = worker.assignment(script, **more)
         there = RunSite(name="east", folder=self.id[-4:], patience_s=patience_s)
@@ -69,8 +72,8 @@ async def sites(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
     async with Proxy(shared_sshd().port) as way, AsyncExitStack() as stack:
         sites, step = TwoSites(tmp_path, way, stack), OtherSite.step
 
-        async def watched(site: OtherSite, name: str, order: Order, *given: Any) -> Any:
-            answer = await step(site, name, order, *given)
+        async def watched(site: OtherSite, name: str, guest: Guest, *given: Any) -> Any:
+            answer = await step(site, name, guest, *given)
             sites.steps.append(name)
             return sites.then(name, answer)
 
@@ -92,7 +95,7 @@ async def test_only_what_is_missing_travels_and_nothing_stays(
     left = {file.name: file.read_text() for file in sites.run.glob("data/*")}
     assert left == {"words": "b\na\n", "sorted": "a\nb\n", "empty": ""}
     assert (sites.steps.count("read"), sites.steps.count("write")) == (1, 2)
-    assert [*west.site.work.iterdir(), *sites.east.site.work.iterdir()] == []
+    await until(lambda: not sites.left(west))
 
 
 async def test_files_go_on_after_cuts_in_both_directions(sites: TwoSites) -> None:
@@ -184,3 +187,62 @@ async def test_a_site_that_lies_starts_no_job(sites: TwoSites, offered: object) 
     assert (await west.failure(sites.guest(west, "true", inputs=["in"]))).cause is Cause.ERROR
     assert not west.site.attempts.exists()
     assert (west.folder / "ssh/known_hosts").exists()
+
+
+@pytest.mark.parametrize("cancelled", [False, True])
+async def test_a_move_without_an_answer_is_waited_for_or_taken_back(sites: TwoSites, cancelled: bool) -> None:
+    (sites.run / "f").write_text("a")
+    west, id_file = await sites.west(), sites.east.site.root / "site-id"
+
+    def unmount(name: str, answer: Any) -> Any:
+        if name == "move" and sites.steps.count(name) == 1:
+            id_file.unlink()
+            raise Unavailable("cut")
+        return answer
+
+    sites.then, guest = unmount, sites.guest(west, "printf b >> f", inputs=["f"], outputs=["f"], patience_s=0)
+    performing = asyncio.create_task(west.performer.perform(guest))
+    await until(lambda: performing.done() or (guest.progress and "OTHER_SITES" in guest.progress.words))
+    assert not performing.done()
+    if cancelled:
+        guest.stop = "cancelled"
+        performing.cancel()
+        await asyncio.wait({performing})
+    id_file.write_text(sites.id)
+    await asyncio.wait({performing})
+    await west.performer.forget(guest.ref)
+    await until(lambda: not sites.left(west))
+    assert (sites.run / "f").read_text() == ("a" if cancelled else "ab")
+
+
+async def test_the_next_life_gives_back_what_a_guest_held_that_never_began(sites: TwoSites) -> None:
+    (sites.run / "in").write_text("x")
+    west = await sites.west()
+    performing = asyncio.create_task(west.performer.perform(sites.guest(west, "true", inputs=["in"])))
+    sites.then = lambda name, answer: (name == "read" and performing.cancel(), answer)[1]
+    await asyncio.wait({performing})
+    assert len(sites.left(west)) == 3
+    await (await sites.west()).performer.recover()
+    await until(lambda: not sites.left(west))
+
+
+async def test_a_site_that_falls_silent_is_out_of_reach(sites: TwoSites, monkeypatch: pytest.MonkeyPatch) -> None:
+    def silence(_: str, answer: Any) -> Any:
+        monkeypatch.setattr("warrener_services.job_submission.guests.other_site.ANSWER_S", 0.1)
+        sites.way.cut()
+        return answer
+
+    sites.then, west = silence, await sites.west()
+    failed = await west.failure(sites.guest(west, "touch out", outputs=["out"], patience_s=0))
+    sites.way.heal()
+    assert (failed.cause, "has not answered" in str(failed)) == (Cause.LOST, True)
+
+
+async def test_a_huge_hole_is_not_read(sites: TwoSites) -> None:
+    west, size = await sites.west(), shutil.disk_usage(sites.run).total + 1
+    assert "holes" in str(await west.failure(sites.guest(west, f"truncate -s {size} out", outputs=["out"])))
+
+
+async def test_a_job_does_not_run_without_its_environment(sites: TwoSites) -> None:
+    built = {"path": "/east/envs/0", "python": "/east/envs/0/bin/python", "digest": "0"}
+    assert "is not on this host" in str(await sites.east.failure(sites.east.assignment(environment=built)))

@@ -87,9 +87,9 @@ class OwnFolder:
         if not self.folder.exists():
             raise superseded()
 
-    def undo(self, run: Path) -> None:
+    def undo(self, run: Path, *, also_all: bool = False) -> None:
         """Take back outputs that have moved if others have not, and let what was there before be there again."""
-        _undo(self.folder, run)
+        _undo(self.folder, run, also_all=also_all)
 
     def remove(self) -> None:
         """Remove it, and what others have left, perhaps millions of files. The outputs stay in the run's folder."""
@@ -137,9 +137,9 @@ def _move(folder: Path, number: int, name: str, run: Path) -> None:
         os.rename(output, output.name, dst_dir_fd=above)
 
 
-def _undo(folder: Path, run: Path) -> None:
+def _undo(folder: Path, run: Path, *, also_all: bool = False) -> None:
     moving = _moving(folder)
-    if moving is None or not any(os.path.lexists(folder / "files" / name) for name in moving.names):
+    if moving is None or not (also_all or any(os.path.lexists(folder / "files" / name) for name in moving.names)):
         return
     for number, name in enumerate(moving.names):
         output, before = folder / "files" / name, folder / "before" / str(number)

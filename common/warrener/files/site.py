@@ -11,6 +11,7 @@
 <root>/printed/<run>-<n>-<attempt>  the whole of a long log, for a time
 <root>/inputs/<sha256>              files that were staged, for other runs that want the same ones
 <root>/removed/<run>                a run that may be retried lost its folder when the site was cleaned
+<root>/guests/<worker>/             the attempts of a worker that have a folder at another site, too
 <root>/site-id                      tells this folder from others, whatever their sites are called
 <root>/spool/<worker>/              reports that no receipt has answered yet
 """
@@ -80,6 +81,10 @@ class Site:
     @property
     def keepers(self) -> Path:
         return self.root / "keepers"
+
+    @property
+    def guests(self) -> Path:
+        return self.root / "guests"
 
     def spool(self, worker: WorkerName) -> Path:
         return self.root / "spool" / worker

@@ -3,7 +3,7 @@
 Such a job works in a folder of its own, with copies of its inputs, so whatever it does to them harms nobody. Its
 outputs move into the run's folder together, as `OwnFolder` says. A target elsewhere gets the files that it does not
 have yet, and of the outputs only what is new travels back. Each file is checked by its SHA-256.
-If the run has its folder at another site, `guests.py` does that part of the way.
+If the run has its folder at another site, `guests` does that part of the way.
 """
 
 from __future__ import annotations
@@ -35,13 +35,12 @@ from warrener.messages.orders import Order
 from warrener.patience import Pauses
 from warrener.runtime.crash import crash_point
 from warrener.target import Elsewhere, JobFile, NoRoom, Target
-from warrener.targets.remote.cached_files import CachedFiles
 from warrener.transfer import Source
 from warrener.transfers.arrival import receive
 from warrener.transfers.file import in_run
 from warrener.transfers.paths import open_source
 
-from .guests import Guests
+from .guests.files import Guests
 from .progress import Tell, Travel
 
 _ROUNDS = 4
@@ -55,7 +54,7 @@ class Carried:
 
     def __init__(self, target: Target, site: Site, there: Site | None = None, guests: Guests | None = None) -> None:
         self._site, self.there = site, there
-        self._guests = guests or Guests({}, CachedFiles(site.inputs, "", 0))
+        self._guests = guests or Guests(site, "", {}, 0)
         self._elsewhere = target if isinstance(target, Elsewhere) else None
         self._digests: dict[Stamp, str] = {}
         self._removing = ThreadPoolExecutor(1, "removing")
@@ -118,14 +117,17 @@ class Carried:
         if order.run_site is None:
             await asyncio.to_thread(OwnFolder(self._site.work, order.ref).undo, self._run_of(order))
         else:
-            await self._guests.undo(order)
+            await self._guests.undo(order.ref)
 
     async def forget(self, ref: AttemptRef) -> None:
         """Remove the folder at this site; a target elsewhere does so there."""
         with suppress(OSError):  # the site is cleaned now and then
             await asyncio.get_running_loop().run_in_executor(self._removing, OwnFolder(self._site.work, ref).remove)
-        if ref in self._guests:
-            await self._guests.forget(ref, OwnFolder(self._site.work, ref).folder)
+        await self._guests.forget(ref)
+
+    async def recover(self, kept: Collection[AttemptRef]) -> None:
+        """Give back what guests of earlier lives hold, but for the attempts that go on."""
+        await self._guests.recover(kept)
 
     async def _send_when_they_fit(
         self, elsewhere: Elsewhere, order: Order, files: Sequence[JobFile], tell: Tell
@@ -148,10 +150,11 @@ class Carried:
     async def _put(self, elsewhere: Elsewhere, order: Order, missing: Sequence[JobFile], tell: Tell) -> None:
         run, folder = self._run_of(order), self.folder_of(order.ref)
         below = self._site.runs if order.run_site is None else self._site.work
-        travel = Travel("its inputs travel", list({file.sha256: file for file in missing}.values()), tell)
-        for file in travel:
+        distinct = {file.sha256: file for file in missing}.values()
+        travel = Travel("its inputs travel", distinct, tell)
+        for file in distinct:
             async with held(partial(open_source, in_run(below, run / file.name)), os.close) as opened:
-                await elsewhere.put(folder, file, opened, travel.reach)
+                await elsewhere.put(folder, file, opened, partial(travel.reach, file))
 
     def _run_of(self, order: Order) -> Path:
         """Return the folder of a run; for a guest, one that stands for it at this site."""

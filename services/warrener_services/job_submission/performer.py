@@ -171,6 +171,7 @@ class JobPerformer:
                 self._started[started.ref] = started
             except (ValueError, KeyError, TypeError, RecursionError) as error:
                 await self._give_up(started, error)
+        await self._carried.recover(self._started)
         return kept
 
     async def _give_up(self, started: Started, error: Exception) -> None:
@@ -204,6 +205,8 @@ class JobPerformer:
             section = assignment.section(JobSection)
             if self._runs is not None:
                 _refuse_what_is_here(section)
+            elif section.environment is not None and left is None:
+                await asyncio.to_thread(_refuse_missing, section.environment.path)
             making = self._make(order, section, folder)
             job = await (making if left is None else _despite_stop(assignment, making))
             return replace(job, folder=self._carried.folder_of(order.ref)) if section.names_files else job
@@ -344,6 +347,13 @@ def _refuse_what_is_here(section: JobSection) -> None:
     if section.environment is not None:
         says = "environments are not built on hosts behind SSH; name a `program` of the target, or one that it has"
         raise TaskFailed(Cause.REFUSED, says)
+
+
+def _refuse_missing(environment: str) -> None:
+    """Refuse a job whose environment is not here: it would run with the programs of its host."""
+    if not Path(environment).is_dir():
+        says = "it was removed, or built at another site; `site` says where an env task works"
+        raise TaskFailed(Cause.REFUSED, f"its environment {environment} is not on this host: {says}")
 
 
 def _used(ended: Ended | Lost, job: Job) -> Used | None:

@@ -24,15 +24,15 @@ from warrener.targets.control_groups import find_groups
 from warrener.targets.keepers import KeeperFolder
 from warrener.targets.local import LocalTarget
 from warrener.targets.remote.by_ssh import at_url
-from warrener.targets.remote.cached_files import CACHE_BYTES, CachedFiles
+from warrener.targets.remote.cached_files import CACHE_BYTES
 from warrener.targets.remote.channel import Connect
 from warrener.targets.remote.run_folders import RunFolders
 from warrener.targets.remote.target import RemoteTarget
 from warrener.worker.program import site_of, worker_name
 
 from .carried import Carried
-from .guests import Guests
-from .other_site import OtherSite
+from .guests.files import Guests
+from .guests.other_site import OtherSite
 
 
 class JobsPlace(Closing):
@@ -49,16 +49,16 @@ class JobsPlace(Closing):
         self._cache_bytes = CACHE_BYTES if settings.keep_inputs is None else settings.keep_inputs
         self._other_hosts: list[SshHosts] = []
         self.other_sites = {name: self._other_site(name, url) for name, url in settings.ways_to_sites.items()}
+        self._guests = Guests(site_of(settings), self.worker, self.other_sites, self._cache_bytes)
 
     async def close(self) -> None:
+        self._guests.close()
         for hosts in (self._hosts, *self._other_hosts):
             await hosts.close()
 
     def carried(self, target: Target) -> Carried:
         """Return what brings the files of jobs here, and takes their outputs back."""
-        site = site_of(self.settings)
-        guests = Guests(self.other_sites, CachedFiles(site.inputs, self.worker, self._cache_bytes))
-        return Carried(target, site, self.site if self.settings.jobs_at else None, guests)
+        return Carried(target, site_of(self.settings), self.site if self.settings.jobs_at else None, self._guests)
 
     def _other_site(self, name: str, url: str) -> OtherSite:
         hosts = SshHosts(self.settings.ssh_folder, key=self.settings.ssh_key_file, user=urlsplit(url).username or "")

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable
 from concurrent.futures import Executor
 from datetime import UTC, datetime
 from typing import Final, TypeVar
 
 from warrener.errors import Unavailable
 from warrener.performer import Assignment
-from warrener.rules.progress import Reached, plain, reach, read_line
+from warrener.rules.progress import MOST_WORDS, Reached, plain, reach, read_line
 from warrener.target import JobFile, Recorded
 from warrener.values.sizes import binary_size_text
 
@@ -25,24 +25,25 @@ _EVERY_S: Final = 2.0
 
 def tell_wait(assignment: Assignment, reason: str) -> None:
     """Show what a job waits for, in the place of its progress."""
-    assignment.progress = Reached(None, plain(reason), time.monotonic(), waits=bool(reason))
+    words = plain(reason)
+    if len(reason) > MOST_WORDS:
+        words = f"{words[: MOST_WORDS - 1].rsplit(' ', 1)[0]}…"
+    assignment.progress = Reached(None, words, time.monotonic(), waits=bool(reason))
 
 
 class Travel:
-    """Goes through files that travel one after another, and tells how far all of them are."""
+    """Tells how far some files are, all together."""
 
-    def __init__(self, what: str, files: Sequence[JobFile], tell: Tell) -> None:
-        self._what, self._files, self._tell = what, files, tell
-        self._before_bytes, self._whole = 0, binary_size_text(sum(file.size_bytes for file in files))
+    def __init__(self, what: str, files: Iterable[JobFile], tell: Tell) -> None:
+        self._what, self._tell = what, tell
+        self._arrived = dict.fromkeys(files, 0)
+        self._all_bytes, self._whole = 0, binary_size_text(sum(file.size_bytes for file in self._arrived))
 
-    def __iter__(self) -> Iterator[JobFile]:
-        for file in self._files:
-            yield file
-            self._before_bytes += file.size_bytes
-
-    def reach(self, size_bytes: int) -> None:
-        """Note how much of the present file has arrived."""
-        self._tell(f"{self._what}: {binary_size_text(self._before_bytes + size_bytes)} of {self._whole}")
+    def reach(self, file: JobFile, size_bytes: int) -> None:
+        """Note how much of a file has arrived."""
+        self._all_bytes += size_bytes - self._arrived[file]
+        self._arrived[file] = size_bytes
+        self._tell(f"{self._what}: {binary_size_text(self._all_bytes)} of {self._whole}")
 
 
 class JobProgress:

@@ -62,7 +62,7 @@ def moves(place: Place) -> None:
 def moves_some(place: Place) -> None:
     moving = place.own(1)._begin_to_move(OUTPUTS, place.run)
     for number, name in enumerate(moving.names[:2]):
-        _move(place.own(1)._folder, number, name, place.run)
+        _move(place.own(1).folder, number, name, place.run)
 
 
 def killed_at_each_step(

@@ -14,7 +14,6 @@ from warrener.files.site import Site
 from warrener.kinds import Kind
 from warrener.messages.orders import Order
 from warrener.target import JobFile
-from warrener_services.job_submission import carried as module
 from warrener_services.job_submission.carried import Carried
 
 DATA = b"data"
@@ -82,7 +81,7 @@ async def test_only_the_outputs_that_a_job_names_come_back(site: Site) -> None:
 async def test_what_a_strange_host_offers_fails_its_job_and_does_nothing_else(
     site: Site, monkeypatch: pytest.MonkeyPatch, files: list[JobFile]
 ) -> None:
-    monkeypatch.setattr(module, "MOST_FILES", 4)
+    monkeypatch.setattr("warrener.files.trees.MOST_FILES", 4)
     with pytest.raises(TaskFailed):
         await brought_back(site, Strange(*files), ["done"])
     assert list(site.run_folder(ORDER.run).iterdir()) == []

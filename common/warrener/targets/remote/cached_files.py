@@ -115,6 +115,10 @@ class CachedFiles:
                     os.link(folder / file.name, file.sha256, dst_dir_fd=cache, follow_symlinks=False)
         return files
 
+    def release(self, attempt: Path) -> None:
+        """Take back the room that was promised to an attempt, whose files do not come for now."""
+        self._promised.pop(attempt, None)
+
     def remove(self, attempt: Path) -> None:
         """Remove the own folder of an attempt, with its references."""
         if attempt in self._promised:

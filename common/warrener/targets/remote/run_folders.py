@@ -16,6 +16,7 @@ import os
 import shutil
 from base64 import b64decode, b64encode
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path, PurePosixPath
 from typing import Any, Final
@@ -46,12 +47,12 @@ class RunFolders:
     def __init__(self, site: Site) -> None:
         self._site = site
         self._digests: dict[Stamp, str] = {}
+        self._looking = ThreadPoolExecutor(1)
+        """Its own thread: the common ones may all read large files, and the worker would take us for dead."""
 
-    async def check(self, folder: str) -> None:
-        """Raise TaskFailed unless this is a folder of ours, of a site whose id has this end."""
-        if wrong := await asyncio.to_thread(self._wrong_with, folder):
-            says = f"WARRENER_OTHER_SITES leads to {self._site.root} for site {self._site.name}, but {wrong}"
-            raise TaskFailed(Cause.REFUSED, says)
+    async def folder_id(self) -> str:
+        """Return the id of the site's folder; empty without one. Raises TaskFailed if it is another user's."""
+        return await asyncio.get_running_loop().run_in_executor(self._looking, self._folder_id)
 
     async def step(self, name: str, ref: list[Any], project: str, given: list[Any]) -> Any:
         """Do one of the steps of `_Steps` for an attempt."""
@@ -63,13 +64,14 @@ class RunFolders:
                 raise NoRoom(f"the disk or the quota of site {self._site.name} is full") from error
             raise
 
-    def _wrong_with(self, folder: str) -> str:
+    def _folder_id(self) -> str:
         file = self._site.root / ID_FILE
         if not file.exists():
-            return "no worker has that as its WARRENER_SITE_ROOT"
+            return ""
         if file.stat().st_uid != os.getuid():
-            return "its workers run as another user than our login"
-        return "" if read_regular(file, 100).strip().endswith(folder.encode()) else "the run has another folder"
+            says = f"WARRENER_OTHER_SITES logs in at site {self._site.name} as another user than that of its workers"
+            raise TaskFailed(Cause.REFUSED, says)
+        return read_regular(file, 100).decode(errors="replace").strip()
 
 
 class _Steps:
@@ -81,8 +83,9 @@ class _Steps:
 
     def begin(self, names: list[str]) -> list[JobFile]:
         """Fence the attempts before this one; return its inputs."""
-        self._own.begin(self._run)
-        (self._own.folder / "lock").touch(0o600, exist_ok=False)
+        if not os.path.lexists(self._own.folder / "lock"):
+            self._own.begin(self._run)
+            (self._own.folder / "lock").touch(0o600)
         return [described(self._run, file, self._digests) for file in inputs(self._run, names)]
 
     def read(self, name: str, at: int, most: int) -> str:
@@ -123,13 +126,10 @@ class _Steps:
         with self._alone():
             self._own.move_outputs(names, self._run)
 
-    def undo(self) -> None:
-        with self._alone():
-            self._own.undo(self._run)
-
-    def remove(self) -> None:
-        with suppress(TaskFailed):
-            self.undo()  # the site may have been out of reach when the attempt ended
+    def remove(self, with_outputs: bool) -> None:  # noqa: FBT001 - as it travels
+        with suppress(TaskFailed), self._alone():
+            self._own.undo(self._run, also_all=with_outputs)
+            (self._own.folder / "lock").unlink()
         self._own.remove()
 
     def _arrived(self, file: JobFile) -> int | None:
@@ -166,6 +166,7 @@ class _Steps:
             with entered(self._own.folder) as folder, os.fdopen(os.open("lock", _WRITE, dir_fd=folder), "wb") as lock:
                 with suppress(OSError):  # some file systems have no locks
                     fcntl.flock(lock, fcntl.LOCK_EX)
+                os.lstat("lock", dir_fd=folder)
                 yield folder
         except FileNotFoundError:
             if (self._own.folder / "lock").exists():

@@ -46,7 +46,8 @@ def compare_and_pin(settings: Settings, name: str, fingerprint: str, *, as_json:
 
 def _host_of(settings: Settings, name: str) -> Host:
     is_own = settings.jobs_at and name in ("", settings.target or HERE)
-    found = _HOST.fullmatch((urlsplit(settings.jobs_at).netloc if is_own else name).lower())
+    url = settings.jobs_at if is_own else settings.ways_to_sites.get(name)
+    found = _HOST.fullmatch((urlsplit(url).netloc if url else name).lower())
     if found is None or int(found[2] or 0) > _LAST_PORT:
-        raise Refused("name a HOST or HOST:PORT, or set WARRENER_JOBS_AT as the worker has it")
+        raise Refused("name a HOST or HOST:PORT, or a site of WARRENER_OTHER_SITES; or set WARRENER_JOBS_AT")
     return found[1], int(found[2]) if found[2] else None

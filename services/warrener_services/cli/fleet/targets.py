@@ -172,7 +172,7 @@ def resume(name: TheTarget, *, as_json: AsJson = False) -> None:
 
 @targets.command("trust")
 def trust(
-    name: Annotated[str, typer.Argument(metavar="[NAME]", help="This worker's target, or any HOST or HOST:PORT.")] = "",
+    name: Annotated[str, typer.Argument(metavar="[NAME]", help="Its target, another site, or any HOST[:PORT].")] = "",
     *,
     fingerprint: Annotated[str, typer.Option(metavar="SHA256:…", help="Pin it if it is this one; do not ask.")] = "",
     as_json: AsJson = False,
@@ -191,7 +191,7 @@ def check(
     wait: Annotated[str, typer.Option(metavar="TIME", help="How long that job may wait in a queue.")] = "10m",
     as_json: AsJson = False,
 ) -> None:
-    """Try a target with its worker's settings: login, folder, batch system, options and programs."""
+    """Try a target with its worker's settings: login, folder, batch system, options, programs and other sites."""
     from warrener.errors import Refused
     from warrener.rules.retries import read_duration
     from warrener_services.cli.doctor.examination import report

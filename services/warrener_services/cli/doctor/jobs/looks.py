@@ -5,19 +5,21 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
 
 from warrener.client.on_asyncio import AsyncClient
 from warrener.errors import Unavailable, WarrenerError
+from warrener.files.regular import read_regular
+from warrener.files.site import ID_FILE
 from warrener.lanes import HERE
 from warrener.settings import Settings
 from warrener.target import Job
 from warrener.workflows.targets_file.described import NOTHING, Described, TargetFields, read_described
 from warrener_services.cli.doctor.findings import Condition, Finding, fault, unused, warning, well
 from warrener_services.cli.screen import say_aside
-from warrener_services.job_submission.other_site import OtherSite
+from warrener_services.job_submission.guests.other_site import OtherSite
 from warrener_services.job_submission.place import JobsPlace
 
 from .host import judge_accounts, judge_host, judge_keeper, try_programs
@@ -75,15 +77,19 @@ async def _visited(settings: Settings, further: _Further | None) -> AsyncIterato
 
 async def _other_sites(settings: Settings) -> list[Finding]:
     async with JobsPlace(settings) as place:
-        return await asyncio.gather(*map(_other_site, place.other_sites.values()))
+        return await asyncio.gather(*(_other_site(site, settings) for site in place.other_sites.values()))
 
 
-async def _other_site(site: OtherSite) -> Finding:
+async def _other_site(site: OtherSite, settings: Settings) -> Finding:
+    about, mend = f"site {site.name}", "see WARRENER_OTHER_SITES in docs/operating/sites.md"
     try:
-        await asyncio.wait_for(site.check(), _SITE_S)
+        found = await asyncio.wait_for(site.folder_id(), _SITE_S)
     except (WarrenerError, OSError) as error:
-        return fault(f"site {site.name}", str(error) or "it gives no answer", "see docs/operating/sites.md")
-    return well(f"site {site.name}", "its folder is reached, so jobs of its runs can work here")
+        return fault(about, str(error) or "it gives no answer", mend)
+    with suppress(OSError):
+        if read_regular(settings.site_folder / ID_FILE, 100).strip() == found.encode():
+            return fault(about, "the way leads to this worker's own folder", mend)
+    return well(about, f"the way leads to the folder of a site; its workers must have WARRENER_SITE={site.name}")
 
 
 async def _seen(visit: Visit, noise_bytes: int) -> AsyncIterator[Finding]:
