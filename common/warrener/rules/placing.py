@@ -7,7 +7,7 @@ can stand in its place: it gets the same, and returns the same.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -15,8 +15,8 @@ from warrener.ids import TaskRef, WorkerName
 
 from .credit import Credit
 
-MAX_PASSED_OVER = 200
-"""How many tasks that no worker has room for are passed over for others behind them."""
+MAX_PASSED_OVER = 1_000
+"""How many tasks that no worker has room for are passed over for others behind them, in all lines together."""
 
 SUSPECT = 2
 """How many deaths make a task a suspect: no host gets two of these at a time."""
@@ -68,12 +68,16 @@ Placement = tuple[Candidate, WorkerName | None]
 
 
 def place(
-    candidates: Iterator[Candidate], places: Iterable[Place], credit: Credit
+    candidates: Iterator[Candidate],
+    places: Iterable[Place],
+    credit: Credit,
+    passed: Callable[[Candidate], None] = lambda _: None,
 ) -> tuple[list[Placement], list[Candidate]]:
     """Return the tasks to order now, in this order, and those that no worker has room for.
 
     The latter let others pass. A task that has to wait for a free slot does not: nothing is ordered after it.
     No more candidates are taken than there is credit for, and the places are looked at only if a task needs one.
+    `passed` hears of each task without room before the next one is taken.
     """
     placements: list[Placement] = []
     unplaced: list[Candidate] = []
@@ -88,6 +92,7 @@ def place(
             worker = room.take(one)
             if worker is None:
                 unplaced.append(one)
+                passed(one)
                 continue
         placements.append((one, worker))
         ordered += one.weight

@@ -30,6 +30,7 @@ from .placing.bodies import fault_of_next
 from .placing.parcels import order_again
 from .placing.room import REPEATED, waits_for_room
 from .reports import fail
+from .sites import astray
 
 _HELD = {"hold": "it is held, as on_lost says", "retry": "its job goes on at its target"}
 _GOES_ON = timedelta(seconds=5)
@@ -81,6 +82,9 @@ def _ready(tick: Tick, row: TaskRow) -> None:
     assert row.ready_at is not None
     if row.templated and (fault := fault_of_next(tick, row)) is not None:
         tick.move(row, Move.FAIL, cause=Cause.TEMPLATE, message=fault)
+        return
+    if (fault := astray(tick, row)) is not None:
+        tick.move(row, Move.FAIL, cause=Cause.REFUSED, message=fault)
         return
     grace_s = policy_of(row.policy).grace_s if row.attempt == 0 else None
     if grace_s is not None and (tick.now - row.ready_at).total_seconds() >= grace_s:

@@ -45,6 +45,14 @@ def _stays(tick: Tick, row: TaskRow, place: str) -> bool:
     return policy_of(row.policy).on_site_lost != "wait" and not any(fleet.is_heard(one.name, now) for one in there)
 
 
+def astray(tick: Tick, row: TaskRow) -> str | None:
+    """Return why a task would miss the folder of its run: a later form of its workflow names another site for it."""
+    site = site_name(tick.book.sites.get(row.run)) if row.site else ""
+    if site in ("", row.site) or policy_of(row.policy).run_site != row.site:
+        return None
+    return f"its run has its folder at site {site}, and cannot move to site {row.site}; submit a new run for that"
+
+
 def bind(tick: Tick, row: TaskRow, place: str) -> None:
     """Give a run its site, as its first task with files is granted at a place."""
     if row.run in tick.book.sites or not uses_folder(row) or (run := tick.runs.get(row.run)) is None:

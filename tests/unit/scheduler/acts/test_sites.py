@@ -74,9 +74,30 @@ def test_a_run_that_begins_at_a_target_has_its_folder_where_the_rest_can_work(
 @pytest.mark.parametrize("site", ["west", "misspelt"])
 def test_tasks_that_wait_for_their_site_hide_no_others(rig: Rig, site: str) -> None:
     east, west = hired(rig, "east"), hired(rig, "west")
-    rig.submit({f"t{n}": job(site=site, priority=9) for n in range(2 * MAX_PASSED_OVER)})
+    rig.submit({f"t{n}": job(site=site, priority=9) for n in range(MAX_PASSED_OVER + 10)})
     rig.crash()
     rig.deliver(east.beat(), west.beat())
     rig.submit({"other": job(priority=0)})
     assert rig.orders[-1].task_name == "other"
     assert len({order.task for order in rig.orders}) == 1 + (west.slots if site == "west" else 0)
+
+
+@pytest.mark.parametrize(("named", "weight"), [({"site": "west"}, 4), ({}, 1)])
+def test_a_full_site_leaves_no_other_one_idle(rig: Rig, named: dict[str, str], weight: int) -> None:
+    east, west = hired(rig, "east"), hired(rig, "west")
+    rig.submit({"a": job(**named)} | {f"t{n}": job(needs=["a"], weight=weight, **named) for n in range(250)})
+    done(rig, west, "a")
+    for _ in range(4):
+        rig.wait(seconds=1)
+        rig.deliver(east.beat(), west.beat())
+    run = rig.submit({f"e{n}": job(site="east", priority=0) for n in range(east.slots)})
+    assert sum(order.run == run for order in rig.orders) == east.slots
+
+
+def test_added_tasks_cannot_move_the_folder_of_their_run(rig: Rig) -> None:
+    east, _ = hired(rig, "east"), hired(rig, "west", Kind.STAGE)
+    run = rig.submit({"a": job(adds=True)})
+    rig.deliver(east.report(rig.grant(east, rig.take_order("a")), output={"tasks": {"b": STAGE | {"site": "west"}}}))
+    for _ in range(3):
+        rig.wait(seconds=1)
+    assert "has its folder at site east" in str(rig.task(run, 1).message)

@@ -9,7 +9,6 @@ several slots, if it or its run works at one of several sites, or if a worker di
 from __future__ import annotations
 
 import math
-from collections import Counter
 from collections.abc import Mapping, Sequence
 
 from warrener.ids import TaskRef, WorkerName
@@ -20,6 +19,7 @@ from warrener.rules.placing import Placement, place
 from warrener.runs import site_name
 from warrener.states import Move, State
 from warrener.store.tasks import TaskRow
+from warrener_services.scheduler.acts.sites import astray
 from warrener_services.scheduler.book.book import LaneLoad
 from warrener_services.scheduler.book.expected_ends import expected_end
 from warrener_services.scheduler.book.fleet.workers import KnownWorker
@@ -28,12 +28,9 @@ from warrener_services.scheduler.tick.tick import Tick
 
 from .bodies import fault_of_next
 from .candidates import candidates, places
-from .lines import in_turn
+from .lines import InTurn
 from .parcels import bundles, order_again, send
 from .room import find_room, waits_for_room
-
-_BEHIND_HEAVY = 20
-"""How many tasks that do not fit at their site are passed over for others of their line."""
 
 
 def release(tick: Tick) -> None:
@@ -50,17 +47,20 @@ def release(tick: Tick) -> None:
 
 def _release(tick: Tick, lane: Lane, lines: Mapping[Lane, Window], workers: Sequence[KnownWorker]) -> None:
     """Order tasks of one lane, and send what was ordered."""
-    load, windows = tick.book.lanes[lane], list(lines.values())
+    load, windows = tick.book.lanes[lane], _served(lines, workers)
+    in_turn = InTurn(tick.book.limits, windows)
     taken: dict[TaskRef, TaskRow] = {}
     try:
         placements, unplaced = place(
-            candidates(tick, in_turn(tick.book.limits, windows, _room_at_sites(tick, lines, workers)), workers, taken),
+            candidates(tick, in_turn, workers, taken),
             places(tick, workers),
             _credit(tick, lane, sum(map(len, windows)), workers),
+            lambda one: in_turn.pass_over(taken[one.task]),
         )
         ordered = _order_all(tick, placements, taken)
         if unplaced:
-            _keep_free(tick, load, workers, [(taken[one.task], one.site) for one in unplaced])
+            able = [(taken[one.task], one.site) for one in unplaced if in_turn.may_order(taken[one.task])]
+            _keep_free(tick, load, workers, able)
     finally:  # also when one of them cannot be worked with: the others are not to blame
         for row in taken.values():
             if row.state is State.READY:
@@ -75,25 +75,17 @@ def _release(tick: Tick, lane: Lane, lines: Mapping[Lane, Window], workers: Sequ
         send(tick, bundle, lane)
 
 
-def _room_at_sites(tick: Tick, lines: Mapping[Lane, Window], workers: Sequence[KnownWorker]) -> dict[Window, int]:
-    """Return how many tasks to take from the lines that name one of several sites.
-
-    A full site is still offered one, so that a worker can be kept free for it.
-    """
-    naming = {window: site for line, window in lines.items() if (site := site_in(line))}
-    if not naming:
-        return {}
-    free = Counter[str]()
-    for one in places(tick, workers):
-        free[site_name(one.site)] += max(0, one.free)
-    beyond = {site: _BEHIND_HEAVY if slots else 1 for site, slots in free.items()}
-    return {window: free[site] + beyond.get(site, 0) for window, site in naming.items() if free.keys() != {site}}
+def _served(lines: Mapping[Lane, Window], workers: Sequence[KnownWorker]) -> list[Window]:
+    """Return the lines without those that name a site where none of these workers is."""
+    sites = {site_name(worker.site) for worker in workers} if any(map(site_in, lines)) else ()
+    return [window for line, window in lines.items() if not site_in(line) or site_in(line) in sites]
 
 
 def _credit(tick: Tick, lane: Lane, ready: int, workers: Sequence[KnownWorker]) -> Credit:
     """Return the credit of a lane: our share of its slots, and a little ahead."""
     load = tick.book.lanes[lane]
     whole = sum(worker.slots for worker in workers) + tick.book.fleet.taken_beyond(lane, tick.book.used, tick.now)
+    whole += _overbooked(tick, load, workers)
     slots = tick.book.peers.share(lane, whole, load.in_flight + ready, tick.now)
     return credit(
         slots=slots,
@@ -102,6 +94,14 @@ def _credit(tick: Tick, lane: Lane, ready: int, workers: Sequence[KnownWorker]) 
         most_ahead=_most_ahead(tick, load, slots),
         ending=load.endings.soon(tick.now, tick.book.in_flight),
     )
+
+
+def _overbooked(tick: Tick, load: LaneLoad, workers: Sequence[KnownWorker]) -> int:
+    """Return the slots that a worker which is kept free has too few: other sites must not stand idle for them."""
+    kept = tick.book.in_flight.get(load.kept) if load.kept is not None else None
+    if kept is None or len({worker.site for worker in workers}) == 1:
+        return 0
+    return sum(max(0, tick.book.used.get(one.name, 0) - one.whole) for one in workers if one.name == kept.worker)
 
 
 def _most_ahead(tick: Tick, load: LaneLoad, slots: int) -> float:
@@ -118,7 +118,7 @@ def _order_all(tick: Tick, placements: Sequence[Placement], rows: Mapping[TaskRe
     for one, worker in placements:
         row = rows[one.task]
         tick.doing = row.ref
-        if row.templated and not _can_be_filled(tick, row):
+        if (row.templated or row.site) and not _can_be_ordered(tick, row):
             left_out.add(row.ref)
             continue
         if one.long_s is not None:
@@ -136,15 +136,15 @@ def _keep_free(
 ) -> None:
     """Choose one worker to keep free for the first task that fits nowhere, if it is time, and order the task there."""
     found = find_room(tick, load, list(places(tick, workers)), unplaced)
-    if found is not None and not (found[0].templated and not _can_be_filled(tick, found[0])):
+    if found is not None and _can_be_ordered(tick, found[0]):
         row, room = found
         _order(tick, row, room.worker)
         order_again(tick, row)
 
 
-def _can_be_filled(tick: Tick, row: TaskRow) -> bool:
-    """Tell whether the templates of the next attempt can be filled in; if not, the task fails in the next tick."""
-    if fault_of_next(tick, row) is None:
+def _can_be_ordered(tick: Tick, row: TaskRow) -> bool:
+    """Tell whether the next attempt has its section, and its run's folder; if not, the task fails in the next tick."""
+    if fault_of_next(tick, row) is None and astray(tick, row) is None:
         return True
     tick.note(row)
     row.due_at = tick.now
