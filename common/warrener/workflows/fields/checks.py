@@ -17,7 +17,7 @@ NOT_BUILT = {
         "schedule", "schedules", "concurrency", "datasets", "class", "requires", "prefer", "target", "awaits",
     ),
     "task": (
-        "requires", "prefer", "concurrency", "class", "schedule", "datasets", "produces", "target",
+        "requires", "prefer", "concurrency", "class", "schedule", "datasets", "produces",
         "pool", "wait", "gang", "preemptible", "awaits", "spread", "together", "cache",
     ),
     "env": ("image", "modules", "conda", "packages", "requirements_file"),
@@ -30,6 +30,13 @@ NOT_BUILT = {
     "for_each": (),
 }  # fmt: skip
 """Planned fields that this version does not have. They are refused, so that no workflow relies on them."""
+_ELSEWHERE = {
+    "workflow": {"on_site_lost": "into defaults, or into a task"},
+    "task": {"target": "into the job: job: {target: hpc, …}"},
+    "job": {"site": "into the task, beside job:"},
+    "env": {"site": "into the task, beside env:"},
+}
+"""Fields that are often written one level off, and where they belong."""
 M = TypeVar("M", bound=BaseModel)
 
 
@@ -59,13 +66,15 @@ def check_fields(model: type[M], fields: Mapping[str, Json], path: Path, problem
 
 
 def without_not_built(fields: Mapping[str, Json], where: str, path: Path, problems: list[Problem]) -> dict[str, Json]:
-    """Return the fields without those that are not built yet; these become problems."""
+    """Return the fields without those that are not built yet, or belong elsewhere; these become problems."""
     problems.extend(
         Problem((*path, name), f"'{name}' is not built yet; remove it, as this version could only ignore it")
         for name in fields
         if name in NOT_BUILT[where]
     )
-    return {name: value for name, value in fields.items() if name not in NOT_BUILT[where]}
+    astray = _ELSEWHERE.get(where, {})
+    problems.extend(Problem((*path, name), f"'{name}' belongs {to}") for name, to in astray.items() if name in fields)
+    return {name: value for name, value in fields.items() if name not in NOT_BUILT[where] and name not in astray}
 
 
 def check_name(name: str, allowed: NameRule, path: Path, problems: list[Problem]) -> None:

@@ -48,7 +48,7 @@ Limits = Annotated[tuple[Use, ...], PlainValidator(_limits)]
 
 def _site(value: Json) -> str:
     if not isinstance(value, str) or not is_name(value):
-        raise ValueError(f"expected the name of a site, as `warrener workers` shows it, got {show(value)}")
+        raise ValueError(f"expected the name of a site, of a-z, 0-9 and -, got {show(value)}")
     return value
 
 

@@ -208,7 +208,7 @@ def _asked(fields: dict[str, Json]) -> tuple[dict[str, Json], Json]:
 def _clashes(task: TaskFields, kind: Kind, *, closes: bool) -> Iterator[tuple[str, str]]:
     """Yield the fields that do not go together with others of their task, and why."""
     if task.site and kind not in SITE_BOUND:
-        yield "site", "it goes with env, stage and job"
+        yield "site", "it goes with env, stage and job; an inner workflow has a site at its own top"
     if task.decides and not closes:
         yield "decides", "only a task of finally decides the outcome of its run"
     if task.for_each is not None and kind in _ONCE:

@@ -122,10 +122,7 @@ def _ready(  # noqa: PLR0917 - those of `why`
     if site := task.site or (site_name(run.site) if task.lane in BOUND else ""):
         there = [worker for worker in alive if worker.site == site]
         if not there:
-            nobody = f"It is ready, but no worker of {_lane(task)} is alive at site {site}"
-            start, others = f"{_start(task)} there{_grace(task, now)}", listed(sorted({one.site for one in alive}))
-            bound = f"where its run works: {start}.{_make_again(run, upstream)}"
-            return f"{nobody}, only at {others}: {start}." if task.site else f"{nobody}, {bound}"
+            return _nobody_there(task, run, upstream, workers, now)
         alive = there
     if _waits_for_site(task, run, workers):
         return f"It is ready, but site {site_name(run.site)} is silent, and has its files{_grace(task, now)}."
@@ -137,6 +134,20 @@ def _ready(  # noqa: PLR0917 - those of `why`
     return f"It is ready{_since_ready(task, now)}, but {_crowded(task, alive)}{_grace(task, now)}."
 
 
+def _nobody_there(
+    task: TaskRow, run: RunRow, upstream: Sequence[TaskRow], workers: Sequence[WorkerView], now: datetime
+) -> str:
+    """Explain a task whose lane has workers, but not at its site."""
+    site, alive = task.site or site_name(run.site), [one for one in workers if one.state == "up"]
+    nobody = f"It is ready, but no worker of {_lane(task)} is alive at site {site}"
+    if not task.site:
+        return f"{nobody}, where its run works: {_start(task)} there{_grace(task, now)}.{_make_again(run, upstream)}"
+    others = listed(sorted({one.site for one in alive if _serves(one, task.lane)}))
+    targets = sorted({app for one in alive if (one.site, one.kind) == (site, task.kind) for app in one.apps})
+    instead = f" Jobs with the target {listed(targets)} can work there." if targets else ""
+    return f"{nobody}, only at {others}: {_start(task)} and WARRENER_SITE={site}{_grace(task, now)}.{instead}"
+
+
 def _limited(task: TaskRow, says: str, now: datetime) -> str:
     return f"It is ready{_since_ready(task, now)}, but {says}{_grace(task, now)}."
 
@@ -144,7 +155,7 @@ def _limited(task: TaskRow, says: str, now: datetime) -> str:
 def _make_again(run: RunRow, upstream: Sequence[TaskRow]) -> str:
     """Say how to go on if a site never comes back, with the tasks whose files are there."""
     made = [row.name for row in upstream if row.lane in BOUND and row.state is State.SUCCEEDED]
-    if not made:
+    if not made or any(row.site == site_name(run.site) for row in upstream):
         return ""
     again = " ".join(f"--from {name}" for name in made[:NAMED])
     return (

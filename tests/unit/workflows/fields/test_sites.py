@@ -33,6 +33,8 @@ def test_the_site_of_the_run_holds_for_all_that_share_its_folder() -> None:
     ({}, {"a": JOB | {"site": "l@job"}}, "expected the name of a site"),
     ({"site": ["a"]}, {"a": JOB}, "expected the name of a site"),
     ({"defaults": {"site": "east"}}, {"a": JOB}, "at the top"),
+    ({}, {"a": JOB | {"target": "hpc"}}, "belongs into the job"),
+    ({}, {"a": {"job": {"argv": ["x"], "site": "west"}}}, "belongs into the task"),
 ])  # fmt: skip
 def test_what_cannot_work_there_is_refused(top: dict[str, Any], tasks: dict[str, Any], says: str) -> None:
     problems: list[Problem] = []
