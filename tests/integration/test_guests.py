@@ -244,5 +244,5 @@ async def test_a_huge_hole_is_not_read(sites: TwoSites) -> None:
 
 
 async def test_a_job_does_not_run_without_its_environment(sites: TwoSites) -> None:
-    built = {"path": "/east/envs/0", "python": "/east/envs/0/bin/python", "digest": "0"}
+    built = {"path": "/east/envs/0", "python": "/east/envs/0/bin/python", "digest": "0", "site_packages": "/x"}
     assert "is not on this host" in str(await sites.east.failure(sites.east.assignment(environment=built)))

@@ -165,6 +165,8 @@ def headline(run: RunDetail) -> None:
     elif run.paused_at is not None:
         say(f"paused   {ago(run.paused_at)}; warrener resume {run.id} lets it go on")
     say(f"owner    {run.owner}, key {run.key}, accepted {ago(run.accepted_at)}{ended}")
+    if run.site not in (None, "local"):
+        say(f"site     {run.site}")
     if run.parent is not None:
         say(f"within   {run.parent}, whose task runs this workflow")
 
