@@ -83,7 +83,7 @@ def apply_report(tick: Tick, row: TaskRow, report: Report, reporter: str) -> Non
     may_again = not report.begun or policy_of(row.policy).on_lost == "retry"
     if report.cause is Cause.LOST and row.state in HELD and may_again:
         if report.begun:
-            place_lost(tick, row)  # the lease ran out at the worker before it did here
+            place_lost(tick, row, report.message)  # with its node, say, or its lease ran out at the worker first
         else:
             tick.make_ready(row, Move.PLACE_ANEW)
         return

@@ -178,10 +178,10 @@ class Tick:
         if after in FINAL or what in TOLD_MOVES:
             self.out.task_event(row)
 
-    def make_ready(self, row: TaskRow, what: Move) -> None:
-        """Make a task ready: its needs are met, its retry time has come, or it is placed anew."""
+    def make_ready(self, row: TaskRow, what: Move, why: str | None = None) -> None:
+        """Make a task ready: its needs are met, its retry time has come, or it is placed anew, and `why`."""
         if what is Move.PLACE_ANEW:
-            self.end_attempt(row, what, Cause.LOST, "no worker started it in time, or its worker was lost")
+            self.end_attempt(row, what, Cause.LOST, why or "no worker started it in time, or its worker was lost")
         if what is Move.NEEDS_MET and self.room_for(row) < 1:
             self.note(row)
             row.due_at = None  # it is held until another one ends

@@ -7,8 +7,10 @@ from typing import Any
 import pytest
 
 from rig import Hand, Rig, begin, job
+from warrener.errors import Cause
 from warrener.kinds import Kind
 from warrener.messages.orders import Grant, RunSite
+from warrener.messages.reports import Outcome
 from warrener.rules.placing import MAX_PASSED_OVER
 
 FILES = {"argv": ["x"], "outputs": ["x"]}
@@ -101,3 +103,10 @@ def test_added_tasks_cannot_move_the_folder_of_their_run(rig: Rig) -> None:
     for _ in range(3):
         rig.wait(seconds=1)
     assert "has its folder at site east" in str(rig.task(run, 1).message)
+
+
+def test_the_words_of_a_worker_on_a_lost_attempt_are_kept(rig: Rig) -> None:
+    west = hired(rig, "west")
+    _, grant = rig.start(west)
+    rig.deliver(west.report(grant, Outcome.FAILED, cause=Cause.LOST, message="its node has failed"))
+    assert [one.message for one in rig.do(lambda tx: tx.tasks.attempts(grant.task))] == ["its node has failed"]

@@ -11,13 +11,15 @@ MOST = 10
 """After so many lost attempts of one try, the task has failed."""
 
 
-def place_lost(tick: Tick, row: TaskRow) -> None:
-    """Place a task anew whose worker held the present attempt and lost it."""
+def place_lost(tick: Tick, row: TaskRow, why: str | None = None) -> None:
+    """Place a task anew whose worker held the present attempt and lost it; `why`, if the worker has said it."""
     if row.attempt >= MOST and _lost_before(tick, row) + 1 >= MOST:
-        message = f"its worker was lost {MOST} times while it did this; it is not tried again by itself"
+        silent = f"its worker was lost {MOST} times while it did this"
+        lost = f"it was lost {MOST} times ({why})" if why else silent
+        message = f"{lost}; it is not tried again by itself"
         tick.move(row, Move.FAIL, cause=Cause.LOST, message=message)
     else:
-        tick.make_ready(row, Move.PLACE_ANEW)
+        tick.make_ready(row, Move.PLACE_ANEW, why)
 
 
 def _lost_before(tick: Tick, row: TaskRow) -> int:
