@@ -105,7 +105,7 @@ class Carried:
         """Let the outputs be in the run's folder; raises TaskFailed if one is missing."""
         own, run = OwnFolder(self._site.work, order.ref), self._run_of(order)
         with _told("its outputs cannot be moved into the run's folder"):
-            await asyncio.to_thread(own.move_outputs, names, run, partial(crash_point, "worker.moved-output"))
+            await asyncio.to_thread(own.move_outputs, names, run, lambda: crash_point("worker.moved-output"))
 
     async def deliver(self, order: Order, names: Sequence[str], tell: Tell) -> None:
         """Do that for a guest. It may take long, and may be cancelled."""
