@@ -72,11 +72,10 @@ class JobLog:
     def _take_rest(self) -> None:
         while self._left > 0 and self._take(min(self._left, LOOK_BYTES)):
             pass
-        if self.long:
-            self._recorded.skip(all_but=FIRST_BYTES)
-            left = 4 * FIRST_BYTES  # changes of the job's files cannot make this longer
-            while left > 0 and (size := self._take(LOOK_BYTES)):
-                left -= size
+        self._recorded.skip(all_but=FIRST_BYTES)
+        left = 4 * FIRST_BYTES  # changes of the job's files cannot make this longer
+        while left > 0 and (size := self._take(LOOK_BYTES)):
+            left -= size
         for stream in ("stdout", "stderr"):
             self._read.append((stream, self._texts[stream].feed(b"", final=True), 0))
 
