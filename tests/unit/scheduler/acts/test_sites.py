@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -9,9 +10,11 @@ import pytest
 from rig import Hand, Rig, begin, job
 from warrener.errors import Cause
 from warrener.kinds import Kind
+from warrener.messages.hints import LaneDemand
 from warrener.messages.orders import Grant, RunSite
 from warrener.messages.reports import Outcome
 from warrener.rules.placing import MAX_PASSED_OVER
+from warrener_services.scheduler.acts.placing.demand import _described
 
 FILES = {"argv": ["x"], "outputs": ["x"]}
 STAGE = {"stage": [{"from": "x", "to": "file:/x"}]}
@@ -110,3 +113,11 @@ def test_the_words_of_a_worker_on_a_lost_attempt_are_kept(rig: Rig) -> None:
     _, grant = rig.start(west)
     rig.deliver(west.report(grant, Outcome.FAILED, cause=Cause.LOST, message="its node has failed"))
     assert [one.message for one in rig.do(lambda tx: tx.tasks.attempts(grant.task))] == ["its node has failed"]
+
+
+def test_the_demand_names_only_the_sites_with_the_most_work(rig: Rig) -> None:
+    for part in "ab":
+        rig.submit({f"t{n}": job(site=f"{part}{n}") for n in range(600)} | {"real": job(site="west")})
+    tick = SimpleNamespace(book=rig.engine.book, now=rig.now)
+    sites = _described(tick, "job", LaneDemand(in_flight=0, ready=0), 1).sites
+    assert (len(sites), sites["west"]) == (1_000, 2)

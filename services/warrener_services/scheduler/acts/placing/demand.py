@@ -10,7 +10,7 @@ from itertools import islice
 import structlog
 
 from warrener.ids import is_name
-from warrener.lanes import BOUND, Lane, app_of, lane_in, limits_in
+from warrener.lanes import BOUND, Lane, lane_in, limits_in
 from warrener.messages.hints import Demand, LaneDemand
 from warrener.runs import site_name
 from warrener.values.bounds import LONGEST_S
@@ -22,6 +22,8 @@ log = structlog.get_logger(__name__)
 
 _MOST_LANES = 1_000
 """How many lanes a message names, those with the most work first. A longer message could not be read."""
+_MOST_SITES = 1_000
+"""The same for the sites of a lane: workflows can name any."""
 
 
 def tell(tick: Tick) -> None:
@@ -87,15 +89,15 @@ def _described(tick: Tick, lane: Lane, demand: LaneDemand, heaviest: int) -> Lan
     ready = [row for line, window in lines for row in islice(window, _able(tick, line, window))]
     weights = [row.weight for row in ready]
     sites: Counter[str] = Counter()
-    if app_of(lane) is None:
+    if lane in BOUND:
         for row in ready:
-            if is_name(site := row.site or site_name(book.sites.get(row.run) if lane in BOUND else None)):
+            if is_name(site := row.site or site_name(book.sites.get(row.run))):
                 sites[site] += row.weight
     oldest = min([row.ready_at for row in ready if row.ready_at is not None], default=tick.now)
     return demand.model_copy(
         update={
             "queued": sum(weights),
-            "sites": dict(sites),
+            "sites": dict(sites.most_common(_MOST_SITES)),
             "heaviest": max([heaviest, *weights]),
             "oldest_s": min(max((tick.now - oldest).total_seconds(), 0.0), LONGEST_S),
             "mean_s": load.typical_s if load else 0.0,
