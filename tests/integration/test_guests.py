@@ -246,3 +246,15 @@ async def test_a_huge_hole_is_not_read(sites: TwoSites) -> None:
 async def test_a_job_does_not_run_without_its_environment(sites: TwoSites) -> None:
     built = {"path": "/east/envs/0", "python": "/east/envs/0/bin/python", "digest": "0", "site_packages": "/x"}
     assert "is not on this host" in str(await sites.east.failure(sites.east.assignment(environment=built)))
+
+
+async def test_a_site_without_its_disk_is_out_of_reach_though_its_host_answers(sites: TwoSites) -> None:
+    (sites.east.site.root / "site-id").unlink()
+    west = await sites.west()
+    failing = west.failure(sites.guest(west, "touch out", outputs=["out"], patience_s=0.5))
+    assert (await asyncio.wait_for(failing, 30)).cause is Cause.LOST
+
+
+async def test_a_site_that_claims_more_of_an_output_than_there_is_fails_the_job(sites: TwoSites) -> None:
+    sites.then, west = lambda name, answer: {"out": 10**30} if name == "expect" else answer, await sites.west()
+    assert (await west.failure(sites.guest(west, "touch out", outputs=["out"]))).cause is Cause.ERROR

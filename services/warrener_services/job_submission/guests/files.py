@@ -211,7 +211,7 @@ def _expected(said: object, files: Sequence[JobFile]) -> Mapping[JobFile, int]:
     """Read which outputs another site lacks, and how many bytes of each it has."""
     with understood():
         arrived = _ARRIVED.validate_python(said)
-    return {file: arrived[file.name] for file in files if file.name in arrived}
+    return {file: min(arrived[file.name], file.size_bytes) for file in files if file.name in arrived}
 
 
 def _places(arrived: int, file: JobFile) -> range:

@@ -72,7 +72,8 @@ class OtherSite:
             raise Nonsense(f"site {self.name} answers: {str(error)[:_SAID]}") from None
         finally:
             asking.cancel()
-        self.answered_s = time.monotonic()
+        if answer != "":  # the host of a site may answer without its disk
+            self.answered_s = time.monotonic()
         return answer
 
     async def _connected(self) -> Channel:
