@@ -88,7 +88,7 @@ class OwnFolder:
             raise superseded()
 
     def undo(self, run: Path, *, also_all: bool = False) -> None:
-        """Take back outputs that have moved if others have not, and let what was there before be there again."""
+        """Take back outputs that have moved if others have not, or `also_all`; what was there before comes back."""
         _undo(self.folder, run, also_all=also_all)
 
     def remove(self) -> None:

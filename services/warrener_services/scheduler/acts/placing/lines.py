@@ -15,14 +15,14 @@ from warrener_services.scheduler.book.window import Window
 PASSED_IN_A_LINE = 200
 """How many tasks that no worker has room for are passed over for others of their line."""
 _PASSED_AT_A_SITE = 10
-"""The same in a line that names a site, where only a lighter task can have more luck."""
+"""The same in a line that names a site: fewer, as many sites may be full at a time."""
 
 
 class InTurn:
     """Takes out the ready tasks of some lines in their turn.
 
     A line stands still once its limits have no more room, or its tasks find no worker. So tasks that wait for a limit,
-    or for a site that they name, never hide others, however many they are.
+    or for a site that they name, do not hide those of other lines.
     """
 
     def __init__(self, limits: OwnPortions, lines: Sequence[Window]) -> None:
