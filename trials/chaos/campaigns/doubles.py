@@ -220,7 +220,8 @@ async def carry_out(folder: Path, options: Options) -> Verdict:
     history.note("campaign", name="doubles", seed=options.seed)
     cuts, begun = math.ceil((options.trials or (13 if options.short else 1300)) / 13), time.monotonic()
     rngs, as_usual = [Random(f"doubles {options.seed} {n}") for n in range(3)], math.ceil(cuts / 5)
-    hasty = SlurmServer(folder / "quick", cpus=64, more={"MessageTimeout": 2, "MinJobAge": 2})
+    # With more at a time, a small host cannot launch them within that time-out, and Slurm holds them.
+    hasty = SlurmServer(folder / "quick", cpus=12, more={"MessageTimeout": 2, "MinJobAge": 2})
     quick = _Freezes(hasty, rngs[0], _QUICK, (3.0, 5.0, 2.0, 4.0, 1.0), history=history)
     usual = _Freezes(SlurmServer(folder / "usual", cpus=64), rngs[1], AS_USUAL, (25.0,), history=history)
     with Hosts():
