@@ -55,6 +55,7 @@ class AlertKind(StrEnum):
     GRACE_MISSED = "grace-missed"  # no worker could start a task in its grace; over: it was given another go
     DEADLINE_MISSED = "deadline-missed"  # a result was not there when it was due; over: it came
     RUN_STUCK = "run-stuck"  # a run has made no progress for long; over: it moves again, or ended
+    NO_MATCH = "no-match"  # no known worker could do some ready tasks; over: one could, or they are gone
     TASK_POISON = "task-poison"  # workers die of a task; over: it was let out of quarantine
     HOST_SET_ASIDE = "host-set-aside"  # a host gets no more work because of its failures; over: it gets work again
     SITE_TORN = "site-torn"  # hosts that name one site do not share its folder; over: they do
@@ -91,6 +92,7 @@ RULES: Mapping[str, Rule] = MappingProxyType(
         AlertKind.GRACE_MISSED: Rule(_E, "task expired", "tasks expired", "given another go"),
         AlertKind.DEADLINE_MISSED: Rule(_E, "deadline missed", "deadlines missed", "done late"),
         AlertKind.RUN_STUCK: Rule(_W, "run stuck", "runs stuck", "moving again"),
+        AlertKind.NO_MATCH: Rule(_W, "requirement not met", "requirements not met", "over"),
         AlertKind.TASK_POISON: Rule(_E, "poisonous task", "poisonous tasks", "released"),
         AlertKind.HOST_SET_ASIDE: Rule(_W, "host set aside", "hosts set aside", "getting work again"),
         AlertKind.SITE_TORN: Rule(_E, "site is several folders", "sites are several folders", "one folder again"),

@@ -72,6 +72,19 @@ def shares(slots: int, demands: Mapping[str, int]) -> dict[str, int]:
     return given
 
 
+def weighted(slots: int, demands: Mapping[str, int], weights: Mapping[str, float]) -> dict[str, int]:
+    """Return the demands of schedulers as fair shares cut them, in hundredths of slots: weighted max-min fairness.
+
+    A scheduler without a weight has nothing waiting, and keeps what it has.
+    """
+    left, weight, cut = float(slots), sum(weights.values()), dict[str, int]()
+    for name in sorted(demands, key=lambda name: (weights[name] and demands[name] / weights[name], name)):
+        part = min(demands[name], left * weights[name] / max(weight, weights[name]) if weights[name] else left)
+        cut[name] = max(round(100 * part), min(1, demands[name]))
+        left, weight = left - part, weight - weights[name]
+    return cut
+
+
 def smooth_rate(rate: float, completed: int, elapsed_s: float) -> float:
     """Return the completions per second after `completed` more in `elapsed_s`: an exponential mean over 0.5 s."""
     if elapsed_s <= 0:

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.rules.limits import Portion, Use, bound_of, shared, unknown, uses_of, written
+from warrener.rules.limits import Portion, Use, bound_of, read_rate, shared, unfit, uses_of, written
 
 _PORTIONS = st.builds(Portion, *(st.integers(0, 20) for _ in range(5)))
 
@@ -52,11 +52,26 @@ def test_the_limits_of_a_task_are_one_word() -> None:
 def test_the_longest_family_counts_for_a_name_without_a_limit_of_its_own() -> None:
     bounds = {"writer:*": 1, "writer:big-*": 2, "writer:x": 3}
     assert [bound_of(name, bounds) for name in ("writer:a", "writer:big-a", "writer:x", "reader")] == [1, 2, 3, None]
-    assert unknown(["writer:a"], bounds) == []
-    (says,) = unknown(["writr:a"], bounds)
+    assert unfit([Use("writer:a", 1)], bounds) == []
+    (says,) = unfit([Use("writr:a", 1)], bounds)
     assert "there is no limit writr:a" in says
 
 
 def test_of_very_many_unknown_limits_only_some_are_told() -> None:
     bounds = {f"licence-{n}": 1 for n in range(300)}
-    assert len(unknown([f"licenc{n}" for n in range(50_000)], bounds)) == 10
+    assert len(unfit([Use(f"licenc{n}", 1) for n in range(50_000)], bounds)) == 10
+
+
+def test_a_weight_that_can_never_fit_is_refused_unless_its_limit_is_closed() -> None:
+    assert "takes 4 of the limit tape, which is 3" in unfit([Use("tape", 4)], {"tape": 3})[0]
+    assert unfit([Use("tape", 4)], {"tape": 0}) == []
+
+
+def test_a_family_never_takes_in_the_quotas() -> None:
+    assert bound_of("quota:ada", {"q*": 1}) == 1_000_000
+
+
+@pytest.mark.parametrize(("text", "burst"), [("0/1m", None), ("5", None), ("5/0s", None), ("100/s", 1), ("1/x", None)])
+def test_a_rate_that_cannot_hold_is_refused(text: str, burst: int | None) -> None:
+    with pytest.raises(ValueError, match=r"rate|duration"):
+        read_rate(text, burst)

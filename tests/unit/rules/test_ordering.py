@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from datetime import UTC, datetime, timedelta
 
 from hypothesis import given
 from hypothesis import strategies as st
 
 from warrener.ids import RunId
-from warrener.rules.ordering import BOTTOM, STEP, TOP, Turn, aged_level, level_of
+from warrener.rules.ordering import BOTTOM, STEP, TOP, Floor, Turn, aged_level, level_of
 
 NOW = datetime(2026, 3, 1, tzinfo=UTC)
 PRIORITIES = st.integers(0, 9)
@@ -34,14 +35,22 @@ def test_level_goes_before_deadline_before_age_before_number() -> None:
 
 
 @given(PRIORITIES, WAITS)
-def test_waiting_only_lifts(priority: int, waited: timedelta) -> None:
-    assert TOP <= aged_level(priority, waited) <= level_of(priority)
-    assert aged_level(priority, waited + STEP) == max(TOP, aged_level(priority, waited) - 1)
+def test_waiting_lifts_step_by_step_and_by_two_at_most(priority: int, waited: timedelta) -> None:
+    highest = max(0, level_of(priority) - 2)
+    assert aged_level(priority, waited + STEP) == max(highest, aged_level(priority, waited) - 1)
 
 
-@given(PRIORITIES)
-def test_everybody_reaches_the_top_in_time(priority: int) -> None:
-    assert aged_level(priority, STEP * (9 - priority)) == TOP
+@given(st.sets(st.integers(0, 9), min_size=2), st.integers(0, 400))
+def test_every_waiting_priority_has_its_part_of_any_400_starts(waiting: set[int], first: int) -> None:
+    floor, starts = Floor(), []
+    for _ in range(first + 400):
+        owed = floor.turn(waiting, max(waiting), 20)
+        floor = floor.after(owed, 20)
+        starts.append(max(waiting) if owed is None else owed)
+    counts = Counter(starts[first:])
+    assert counts[min(waiting)] == 20
+    assert counts[max(waiting)] >= 360
+    assert all(counts[one] >= 2 for one in waiting)
 
 
 def test_a_clock_that_went_back_does_not_lower() -> None:

@@ -23,6 +23,9 @@ QUARANTINE_FROM = 3
 LAPSE = timedelta(minutes=10)
 """After this long without trouble, strikes and earlier quarantines no longer count."""
 
+SUSPECT = 2
+"""How many deaths make a task a suspect: no host gets two of these at a time."""
+
 _MAX_REASON = 500
 
 
