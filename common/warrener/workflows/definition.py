@@ -16,7 +16,7 @@ from typing import Any, Self, TypeVar
 from warrener.errors import InvalidWorkflow
 from warrener.kinds import WITHOUT_WORKERS, Kind
 from warrener.lanes import limits_in
-from warrener.rules.limits import uses_of
+from warrener.rules.limits import RUN, Use, uses_of
 from warrener.values.json_text import Json, compact, in_letters
 from warrener.values.problems import (
     Path,
@@ -33,7 +33,7 @@ from warrener.workflows.fields import workflow as fields
 from warrener.workflows.fields.outdated import outdated
 from warrener.workflows.fields.params import Param, fill_params
 from warrener.workflows.fields.policy import Policy
-from warrener.workflows.fields.task_fields import WrittenTask
+from warrener.workflows.fields.task_fields import WrittenTask, family_of
 from warrener.workflows.graph.aftermath import with_aftermath
 from warrener.workflows.graph.branches import Edges, ways_of, wrong_closing
 from warrener.workflows.graph.edges import AskedNames, asked_by, circle_among, edges_of, template_texts
@@ -51,6 +51,7 @@ from warrener.workflows.planning import (
     try_fixed_courses,
 )
 from warrener.workflows.recent import Recent
+from warrener.workflows.run_limits import concurrency_key, with_limits
 from warrener.workflows.templates.filters import Effort
 from warrener.workflows.templates.templates import (
     RUN_FIELDS,
@@ -89,8 +90,11 @@ class Definition:
     """The workflows that its tasks run, by name."""
     whole: int
     """How many tasks it has with those of the workflows that it runs, as far as it tells."""
-    limits: frozenset[str]
-    """The names of all limits that its tasks have, with those of the workflows that it runs."""
+    limits: frozenset[Use]
+    """The limits of its tasks, with those of the workflows that it runs; for a name with templates, its family."""
+    classes: frozenset[str]
+    """The same for classes."""
+    concurrency: fields.Concurrency | None
     _tasks: tuple[ParsedTask, ...] = field(repr=False)
 
     @classmethod
@@ -147,6 +151,7 @@ class Definition:
         tasks = _parse_tasks(workflow, problems, children, inner if isinstance(inner, dict) else ()) if workflow else ()
         if not accepted:
             try_fixed(tasks, problems)
+        problems.extend(_wrong_limits(tasks, children))
         whole = _whole(tasks, children)
         if known is None and whole > MOST_WITHIN and not accepted:
             says = f"with the workflows that it runs, it has {whole:,} tasks; {MOST_WITHIN:,} are taken at most"
@@ -156,7 +161,8 @@ class Definition:
         closing = sum(task.plan.policy.closes for task in tasks) or None
         return cls(
             workflow.name, workflow.version, _digest(definition, children), definition, workflow.params, closing,
-            workflow.on_failure, workflow.groups, children, whole, _limits(tasks, children), tasks,
+            workflow.on_failure, workflow.groups, children, whole, _limits(tasks, children),
+            _classes(tasks, children), workflow.concurrency, tasks,
         )  # fmt: skip
 
     @property
@@ -175,8 +181,17 @@ class Definition:
         """
         filled = fill_params(self.params, params)
         known: dict[str, dict[str, Json]] = {"params": filled, "run": self._run_fields(run)}
-        tasks, size = plan_tasks(self._tasks, known, run.priority, work or Effort())
-        return Plan(self.name, self.version, self.digest, filled, tasks, size, run.owner)
+        work = work or Effort()
+        tasks, size = plan_tasks(self._tasks, known, run.priority, work)
+        if self.limits and any(use.keep == RUN or use.name.endswith("*") for use in self.limits):
+            tasks = with_limits(tasks, known, work)
+        return Plan(self.name, self.version, self.digest, filled, tasks, size, run, self.classes)
+
+    def key_of(self, params: Mapping[str, Json], run: RunFacts, work: Effort) -> str:
+        """Return the key of `concurrency` for a run, which has no id yet; raises InvalidWorkflow."""
+        assert self.concurrency is not None
+        facts = {name: value for name, value in self._run_fields(run).items() if name != "id"}
+        return concurrency_key(self.concurrency.key, {"params": fill_params(self.params, params), "run": facts}, work)
 
     def problems_of_every_run(self) -> list[Problem]:
         """Return the problems that `plan` would find in conditions and lists, whatever the parameters of the run."""
@@ -200,9 +215,25 @@ _read_accepted = Recent(
 )
 
 
-def _limits(tasks: Sequence[ParsedTask], children: Mapping[str, Definition]) -> frozenset[str]:
-    own = {use.name for lane in {task.plan.lane for task in tasks} for use in uses_of(limits_in(lane))}
+def _limits(tasks: Sequence[ParsedTask], children: Mapping[str, Definition]) -> frozenset[Use]:
+    own = {use for lane in {task.plan.lane for task in tasks} for use in uses_of(limits_in(lane))}
+    own.update(use._replace(name=family_of(use.name)) for task in tasks for use in task.plan.open_limits)
     return frozenset(own).union(*(child.limits for child in children.values()))
+
+
+def _classes(tasks: Sequence[ParsedTask], children: Mapping[str, Definition]) -> frozenset[str]:
+    own = frozenset(task.plan.policy.task_class for task in tasks) - {""}
+    return own.union(*(child.classes for child in children.values()))
+
+
+def _wrong_limits(tasks: Sequence[ParsedTask], children: Mapping[str, Definition]) -> Iterator[Problem]:
+    """Yield the workflows within another one that could wait for it."""
+    kept = {use.name for use in _limits(tasks, {}) if use.keep == RUN} if children else set()
+    for name, child in children.items():
+        if child.concurrency is not None:
+            yield Problem(("workflows", name, "concurrency"), "only the outermost workflow has it; use limits here")
+        for limit in sorted(kept & {use.name for use in child.limits}):
+            yield Problem(("workflows", name), f"it would wait for the limit {limit}, which the run around it keeps")
 
 
 def _digest(definition: dict[str, Any], children: Mapping[str, Definition]) -> str:
@@ -336,6 +367,8 @@ def _parsed(
         task.policy,
         section_text(section, task.path, problems),
         task.policy.model_dump_json(exclude_defaults=True),
+        said=task.said,
+        open_limits=task.open_limits,
     )
     named = {name: numbers[name] for name in sorted(asks.tasks | asked.items.tasks)}
     if task.behind is not None:

@@ -12,8 +12,10 @@ from datetime import datetime
 from typing import NamedTuple
 
 from warrener.errors import InvalidWorkflow
+from warrener.ids import DEFAULT_PROJECT
 from warrener.kinds import Kind
 from warrener.lanes import Lane
+from warrener.rules.limits import Use
 from warrener.values.json_text import Json, compact
 from warrener.values.problems import (
     ENOUGH,
@@ -38,12 +40,18 @@ _A_TASK, _A_SECTION = 1_000, 25_000
 
 @dataclass(frozen=True, slots=True)
 class RunFacts:
-    """The facts of a run, besides its workflow and parameters. `priority` overrides that of every task."""
+    """The facts of a run, besides its workflow and parameters.
+
+    `priority` and `task_class` override those of every task. `is_inner`: they come from the task that it works for.
+    """
 
     id: str
     owner: str
     logical_time: datetime | None = None
     priority: int | None = None
+    task_class: str | None = None
+    project: str = DEFAULT_PROJECT
+    is_inner: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +82,9 @@ class TaskPlan:
     `succeeded`."""
     items: tuple[Part, ...] = ()
     """The items of a map that are known at submission."""
+    said: frozenset[str] = frozenset()
+    open_limits: tuple[Use, ...] = ()
+    """Both as `WrittenTask` has them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +98,9 @@ class Plan:
     tasks: tuple[TaskPlan, ...]
     size: int
     """How long the sections are together, as JSON."""
-    owner: str
+    run: RunFacts
+    classes: frozenset[str] = frozenset()
+    """The classes that its tasks name, with those of the workflows that it runs."""
 
     def renumbered(self, numbers: Mapping[str, int]) -> Plan:
         """Return the plan with the numbers that tasks have in their run, by name."""

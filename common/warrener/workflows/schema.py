@@ -77,6 +77,13 @@ def _of(says: str) -> Schema:
     return {**_object({"of": _text("The name of the task.")}, required=("of",)), "description": says}
 
 
+def _seconds(usual: int, says: str, least: int = 0) -> Schema:
+    return {"type": "integer", "minimum": least, "maximum": 100, "default": usual, "description": says}
+
+
+_BY = _text("The attribute of workers that makes a place.", default="host")
+_WISH = {"if": _text("A requirement."), "weight": _seconds(10, "The seconds that it is worth.", -100)}
+_PREFERENCE: Schema = {"anyOf": [_text("A requirement."), _object(_WISH, required=("if",))]}
 _LIMIT: Schema = {
     "anyOf": [
         _text("Its name."),
@@ -84,6 +91,11 @@ _LIMIT: Schema = {
             {
                 "name": _text("Its name."),
                 "weight": {"type": "integer", "minimum": 1, "default": 1, "description": "How much of it is taken."},
+                "keep": {
+                    "enum": ["attempt", "task", "run"],
+                    "default": "attempt",
+                    "description": "Until the end of what.",
+                },
             },
             required=("name",),
         ),
@@ -117,6 +129,33 @@ _GENERAL: Schema = {
         "description": "How many tasks with the same name here go on at a time, over all runs, is set by"
         " `warrener limits set`.",
     },
+    "class": _text("Its class, such as urgent or batch: it fills the fields that nobody wrote."),
+    "requires": {
+        "type": ["string", "array"], "items": {"type": "string"},
+        "description": "What has to be true of its worker, such as memory >= 64GiB.",
+    },
+    "prefer": {
+        "anyOf": [_PREFERENCE, {"type": "array", "items": _PREFERENCE}],
+        "description": "What should be true of its worker.",
+    },
+    "spread": _object(
+        {
+            "over": {"enum": ["run"], "default": "run", "description": "The tasks that count."},
+            "by": _BY,
+            "max": {"type": "integer", "minimum": 1, "description": "The most at a time in one place."},
+            "weight": _seconds(10, "The seconds that each other one in a place counts for."),
+        },
+        says="The tasks of a run that say this keep apart.",
+    ),
+    "together": _object(
+        {
+            "with": {"type": ["string", "array"], "items": {"type": "string"}, "description": "Some of its needs."},
+            "by": _BY,
+            "weight": _seconds(20, "The seconds that another place counts for."),
+            "must": {"type": "boolean", "default": False, "description": "It runs nowhere else."},
+        },
+        says="It runs where other tasks of its run ran.",
+    ),
 }  # fmt: skip
 
 _SECTIONS: Schema = {name: {"$ref": f"#/$defs/{name}"} for name in ("env", "stage", "job", "call", "switch")} | {
@@ -239,6 +278,18 @@ _TOP: Schema = {
     "description": _text("For people."),
     "params": _map({"$ref": "#/$defs/param"}, "Parameters: a default, or {type, default, required, description}."),
     "site": _text("The site with the folder of the run; default: that of its first task."),
+    "class": _text("The class of its tasks, unless they name another."),
+    "concurrency": _object(
+        {
+            "key": _text("A text with templates over params and run."),
+            "max": {"type": "integer", "minimum": 1, "maximum": 1_000, "default": 1, "description": "How many."},
+            "when_full": {
+                "enum": ["queue", "reject", "replace_waiting", "cancel_running"], "default": "queue",
+                "description": "What becomes of one more run.",
+            },
+        },
+        required=("key",), says="How many runs with the same key go on at once.",
+    ),
     "defaults": _object(_GENERAL, says="The defaults of all tasks."),
     "finally": {
         "type": "array", "items": {"type": "string"},

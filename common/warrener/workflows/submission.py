@@ -5,9 +5,11 @@ A run is accepted when its row is committed. The owner of its shard expands it i
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from datetime import datetime
+import itertools
+from collections.abc import Callable, Mapping
+from datetime import datetime, timedelta
 from random import Random
+from typing import TypeVar
 
 from warrener.errors import InvalidWorkflow
 from warrener.ids import DEFAULT_PROJECT, RunKey, new_run_id, shard_for
@@ -18,6 +20,8 @@ from warrener.values.json_text import Json, compact
 from warrener.workflows.definition import Definition
 from warrener.workflows.planning import Plan, RunFacts
 from warrener.workflows.templates.filters import Effort
+
+T = TypeVar("T")
 
 _MOST_WORK = 3_000_000_000
 """The most cost of planning the runs of one submission, in characters that are looked through: some seconds."""
@@ -32,20 +36,33 @@ class Planner:
     nor on the host, so that every scheduler plans the same runs.
     """
 
-    def __init__(self, definition: Definition) -> None:
-        self._definition = definition
+    def __init__(self, definition: Definition, before: int = 0) -> None:
+        """`before`: how many runs of other submissions were accepted at the same moment."""
+        self._definition, self._numbers = definition, itertools.count(before)
         self.done = 0
         """The cost of planning so far, in characters that are looked through."""
 
+    def run(self, owner: str, request: RunRequest, *, now: datetime, shards: int, rng: Random, project: str) -> RunRow:
+        """Make the row of the next run; raises InvalidWorkflow if it has no key of `concurrency`, and needs one."""
+        key = None
+        if self._definition.concurrency is not None:
+            facts = RunFacts("", owner, request.logical_time)
+            key = self._within_bound(lambda work: self._definition.key_of(request.params, facts, work))
+            now += timedelta(microseconds=next(self._numbers))  # they have their turns in this order
+        return make_run(owner, self._definition, request, now=now, shards=shards, rng=rng, project=project, key=key)
+
     def plan(self, run: RunRow, params: Mapping[str, Json]) -> Plan:
         """Plan a run; raises InvalidWorkflow with all its problems, or if the runs before it cost too much."""
+        return self._within_bound(lambda work: self._definition.plan(params, run=facts_of(run), work=work))
+
+    def _within_bound(self, make: Callable[[Effort], T]) -> T:
         if self.done > _MOST_WORK:
             raise InvalidWorkflow(
                 ["the runs before it take as long to plan as one submission may: submit it in another"]
             )
         work = Effort()
         try:
-            return self._definition.plan(params, run=facts_of(run), work=work)
+            return make(work)
         except InvalidWorkflow as error:
             self.done += _A_PROBLEM * len(error.problems)
             raise
@@ -62,9 +79,14 @@ def make_run(
     shards: int,
     rng: Random,
     project: str = DEFAULT_PROJECT,
+    key: str | None = None,
 ) -> RunRow:
-    """Make the row of a new run, accepted and not expanded."""
-    shard = shard_for(RunKey(owner, request.key, project), shards)
+    """Make the row of a new run, accepted and not expanded. `key`: that of its `concurrency`.
+
+    All runs with one such key have one shard, so that one scheduler decides which of them go on.
+    """
+    rule = definition.concurrency
+    shard = shard_for(RunKey(owner, request.key, project) if key is None else RunKey("", key, project), shards)
     return RunRow(
         id=new_run_id(now, shard, rng),
         shard=shard,
@@ -81,12 +103,18 @@ def make_run(
         closing=definition.closing,
         on_failure=definition.on_failure,
         groups=compact(definition.groups) if definition.groups else None,
+        task_class=request.task_class,
+        concurrency=key and f"{project}/{key}",
+        most_runs=None if rule is None else rule.max,
+        when_full=None if rule is None else rule.when_full,
     )
 
 
 def facts_of(run: RunRow) -> RunFacts:
     """Return the facts of a run for its templates."""
-    return RunFacts(id=run.id, owner=run.owner, logical_time=run.logical_time, priority=run.priority)
+    return RunFacts(
+        run.id, run.owner, run.logical_time, run.priority, run.task_class, run.project, run.parent is not None
+    )
 
 
 def definition_row(definition: Definition, now: datetime) -> DefinitionRow:

@@ -271,8 +271,8 @@ def test_all_problems_are_told_at_once():
         ({**JOB, "approve": "2h"}, "tasks.t.approve: expected true, or a mapping such as {timeout: 2h}, got the text"),
         ({**JOB, "approve": {"timeuot": 1}}, "tasks.t.approve.timeuot: unknown field 'timeuot'; did you mean"),
         ({**JOB, "needs": [{"task": "u" * 1000, "each": True}]}, "tasks.t.needs[0]: there is no task 'uuu"),
-        ({**JOB, "class": "urgent"}, "tasks.t.class: 'class' is not built yet"),
-        ({**JOB, "requires": {}}, "tasks.t.requires: 'requires' is not built yet"),
+        ({**JOB, "gang": 4}, "tasks.t.gang: 'gang' is not built yet"),
+        ({**JOB, "requires": ["gpu.cout > 1"]}, "tasks.t.requires[0]: there is no attribute 'gpu.cout'"),
         ({**JOB, "call": {"function": "a.b"}}, "call, switch, workflow; this one has job and call"),
         ({}, "exactly one of env, stage, job, call, switch, workflow; this one does not say what it does"),
         ("ls", "tasks.t: expected a mapping with one of env, stage, job, call, switch, workflow, got the text 'ls'"),
@@ -686,10 +686,10 @@ def test_equal_mistakes_are_told_for_each_task():
 
 
 def test_equal_fields_that_are_not_built_are_told_for_each_task():
-    wrong = {"class": "friday", "call": {"function": "fns.none"}}
+    wrong = {"gang": "friday", "call": {"function": "fns.none"}}
     with pytest.raises(InvalidWorkflow) as caught:
         Definition.parse({"workflow": "w", "tasks": {"a": wrong, "b": wrong}})
-    assert [problem.split(":")[0] for problem in caught.value.problems] == ["tasks.a.class", "tasks.b.class"]
+    assert [problem.split(":")[0] for problem in caught.value.problems] == ["tasks.a.gang", "tasks.b.gang"]
 
 
 def test_what_many_tasks_say_alike_is_checked_once(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,13 +13,8 @@ from warrener.values.problems import Path, Problem, findings
 from warrener.workflows.sections import OPEN
 
 NOT_BUILT = {
-    "workflow": (
-        "schedule", "schedules", "concurrency", "datasets", "class", "requires", "prefer", "target", "awaits",
-    ),
-    "task": (
-        "requires", "prefer", "concurrency", "class", "schedule", "datasets", "produces",
-        "pool", "wait", "gang", "preemptible", "awaits", "spread", "together", "cache",
-    ),
+    "workflow": ("schedule", "schedules", "datasets", "target", "awaits"),
+    "task": ("schedule", "datasets", "produces", "pool", "wait", "gang", "preemptible", "awaits", "cache"),
     "env": ("image", "modules", "conda", "packages", "requirements_file"),
     "stage": (),
     "job": ("container", "containers", "image", "conda", "modules", "user"),
@@ -31,8 +26,10 @@ NOT_BUILT = {
 }  # fmt: skip
 """Planned fields that this version does not have. They are refused, so that no workflow relies on them."""
 _ELSEWHERE = {
-    "workflow": {"on_site_lost": "into defaults, or into a task"},
-    "task": {"target": "into the job: job: {target: hpc, …}"},
+    "workflow": dict.fromkeys(
+        ("on_site_lost", "requires", "prefer", "spread", "together"), "into defaults, or into a task"
+    ),
+    "task": {"target": "into the job: job: {target: hpc, …}", "concurrency": "at the top, beside tasks:"},
     "job": {"site": "into the task, beside job:"},
     "env": {"site": "into the task, beside env:"},
 }

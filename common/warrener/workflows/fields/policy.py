@@ -9,9 +9,10 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from warrener.rules.joins import Join
 from warrener.rules.retries import PositiveDuration, Retry
+from warrener.workflows.fields.placement import Prefer, Requires, Spread, Togetherness
 
-DEFAULT_PRIORITY = 4
 OnLost = Literal["retry", "hold", "fail"]
+Within = Literal["path", "fifo", "lifo"]
 OnSiteLost = Literal["wait", "remake", "fail"]
 
 
@@ -91,6 +92,13 @@ class Policy(BaseModel):
     """How long it waits once it could begin."""
     abort_on: AbortOn | None = None
     approve: Approve | None = None
+    task_class: str = ""
+    within: Within = "path"
+    """The order of its class among tasks of one level and deadline."""
+    requires: Requires = ()
+    prefer: Prefer = ()
+    spread: Spread | None = None
+    together: Togetherness | None = None
 
     @property
     def waits(self) -> bool:
@@ -100,7 +108,7 @@ class Policy(BaseModel):
 
 _Word = Literal[
     "allow_failure", "recovers", "closes", "decides", "groups", "abort_on", "cleans", "cleaned", "outdated", "undoes",
-    "outlives", "repeats", "continue_exit", "adds", "portable",
+    "outlives", "repeats", "continue_exit", "adds", "portable", "together",
 ]  # fmt: skip
 
 

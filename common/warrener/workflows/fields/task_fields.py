@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Annotated, Any
 
 from pydantic import BeforeValidator, Field, PlainValidator
@@ -11,48 +12,83 @@ from warrener import lanes
 from warrener.ids import is_name
 from warrener.kinds import Kind
 from warrener.rules.joins import Join
-from warrener.rules.limits import LARGEST, MOST_LIMITS, NAME, Use
+from warrener.rules.limits import ATTEMPT, FAMILY, KEEPS, LARGEST, MOST_LIMITS, NAME, QUOTA, Use
+from warrener.rules.ordering import DEFAULT_PRIORITY
 from warrener.rules.retries import Duration, PositiveDuration, Retry
 from warrener.values.json_text import Json
-from warrener.values.problems import Path, show
+from warrener.values.problems import Path, printable, show
 from warrener.workflows.fields.chains import Behind
 from warrener.workflows.fields.checks import Written
 from warrener.workflows.fields.for_each import ForEachFields
 from warrener.workflows.fields.needs import Needed
-from warrener.workflows.fields.policy import DEFAULT_PRIORITY, AbortOn, Approve, OnLost, OnSiteLost, Policy
+from warrener.workflows.fields.placement import Prefer, Requires, Spread, Togetherness
+from warrener.workflows.fields.policy import AbortOn, Approve, OnLost, OnSiteLost, Policy
 from warrener.workflows.fields.repeat import Repeat
+from warrener.workflows.templates.grammar import OPEN
+from warrener.workflows.templates.templates import compile_template
 
 
 def _limits(value: Json) -> tuple[Use, ...]:
-    """Read `limits`: names, or mappings with a name and a weight."""
+    """Read `limits`: names, or mappings with a name, a weight and `keep`."""
     if isinstance(value, tuple):
         return value
-    found: dict[str, int] = {}
-    for one in value if isinstance(value, list) else [value]:
-        fields = one if isinstance(one, dict) else {"name": one}
-        name, weight = fields.get("name"), fields.get("weight", 1)
-        if fields.keys() - {"name", "weight"} or not isinstance(name, str) or not NAME.fullmatch(name):
-            raise ValueError(f"expected names such as licence, or {{name: tape, weight: 2}}, got {show(one)}")
-        if type(weight) is not int or not 1 <= weight <= LARGEST:
-            raise ValueError(f"the weight of {name} is a whole number from 1 to {LARGEST:,}, got {show(weight)}")
-        if name in found:
-            raise ValueError(f"{name} is named twice")
-        found[name] = weight
+    found: dict[str, Use] = {}
+    for use in map(_use, value if isinstance(value, list) else [value]):
+        if found.setdefault(use.name, use) is not use:
+            raise ValueError(f"{printable(use.name)} is named twice")
     if len(found) > MOST_LIMITS:
         raise ValueError(f"a task has at most {MOST_LIMITS} limits")
-    return tuple(Use(name, weight) for name, weight in found.items())
+    return tuple(found.values())
+
+
+def _use(one: Json) -> Use:
+    fields = one if isinstance(one, dict) else {"name": one}
+    name, weight, keep = fields.get("name"), fields.get("weight", 1), fields.get("keep", ATTEMPT)
+    if (
+        fields.keys() - {"name", "weight", "keep"}
+        or not isinstance(name, str)
+        or not (NAME.fullmatch(name) or OPEN in name)
+    ):
+        raise ValueError(f"expected names such as licence, or {{name: tape, weight: 2, keep: task}}, got {show(one)}")
+    if OPEN in name:
+        check_early(name)
+        if not FAMILY.fullmatch(family_of(name)):
+            raise ValueError(
+                "a name with a template could be any limit: begin it with its family, as in writer:{{ … }}"
+            )
+    if name.startswith(QUOTA):
+        raise ValueError(f"the limits {QUOTA}… are the quotas of owners, which no task names")
+    if type(weight) is not int or not 1 <= weight <= LARGEST:
+        raise ValueError(f"the weight of {printable(name)} is a whole number from 1 to {LARGEST:,}, got {show(weight)}")
+    if keep not in KEEPS:
+        raise ValueError(f"a limit is kept for the attempt, the task or the run, got {show(keep)}")
+    return Use(name, weight, keep)
+
+
+def family_of(name: str) -> str:
+    """Return the family of a limit's name that has templates; any other name as it is."""
+    return f"{name.partition(OPEN)[0]}*" if OPEN in name else name
+
+
+def check_early(text: str) -> str:
+    """Raise ValueError unless the templates of a text can be filled in at submission."""
+    asks = compile_template(text).asks
+    if asks.later or asks.attempt or asks.names:
+        raise ValueError("it is filled in at submission, so its templates know params and run only")
+    return text
 
 
 Limits = Annotated[tuple[Use, ...], PlainValidator(_limits)]
 
 
-def _site(value: Json) -> str:
+def _name(of: str, value: Json) -> str:
     if not isinstance(value, str) or not is_name(value):
-        raise ValueError(f"expected the name of a site, of a-z, 0-9 and -, got {show(value)}")
+        raise ValueError(f"expected the name of {of}, of a-z, 0-9 and -, got {show(value)}")
     return value
 
 
-SiteName = Annotated[str, PlainValidator(_site)]
+SiteName = Annotated[str, PlainValidator(partial(_name, "a site"))]
+ClassName = Annotated[str, PlainValidator(partial(_name, "a class"))]
 
 
 class Defaults(Written):
@@ -69,6 +105,11 @@ class Defaults(Written):
     on_lost: OnLost = "retry"
     on_site_lost: OnSiteLost = "wait"
     limits: Limits = ()
+    task_class: ClassName = Field(default="", alias="class")
+    requires: Requires = ()
+    prefer: Prefer = ()
+    spread: Spread | None = None
+    together: Togetherness | None = None
 
 
 def _condition(value: Json) -> str | bool:
@@ -150,6 +191,10 @@ class WrittenTask:
     repeat: Repeat | None = None
     behind: Behind | None = None
     """The map whose items it follows."""
+    said: frozenset[str] = frozenset()
+    """Those of `priority` and `retry` that somebody wrote: a class leaves them alone."""
+    open_limits: tuple[Use, ...] = ()
+    """Its limits whose names have templates; the others are in `lane`."""
 
     @property
     def place(self) -> Path:

@@ -22,6 +22,7 @@ from warrener.workflows.fields.params import read_params
 from warrener.workflows.fields.policy import Policy
 from warrener.workflows.fields.task_fields import Defaults, TaskFields, WrittenTask
 from warrener.workflows.fields.task_sections import SectionReader
+from warrener.workflows.templates.grammar import OPEN
 
 _TASK_NAME = NameRule(
     re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9_-]{0,126}[A-Za-z0-9])?"),
@@ -82,6 +83,10 @@ class TaskReader:
         if like.policy.recovers and all(need.condition not in _FAILURES for need in needs):
             says = "recovers: it follows no failure; name the task in needs: [{task: …, on: failed}]"
             self.problems.append(Problem(path, says))
+        for other in like.policy.together.tasks if like.policy.together else ():
+            if all(need.task != other for need in needs):
+                says = f"'{printable(other)}' has to run first: name it in needs as well"
+                self.problems.append(Problem((*path, "together", "with"), says))
         task = replace(like, name=name, needs=needs)
         return task if all(need.condition != EACH for need in needs) else self._item_by_item(task)
 
@@ -136,7 +141,9 @@ class TaskReader:
             section, task = sections.with_time(section, task, path, says_timeout="timeout" in fields)
         if kind is Kind.WORKFLOW and "timeout" not in fields:
             task = task.model_copy(update={"timeout": None})  # the default is meant for one task, not for a whole run
-        lane = lanes.line_of(_lane(kind, section), written(task.limits), task.site)
+        lane = lanes.line_of(
+            _lane(kind, section), written(use for use in task.limits if OPEN not in use.name), task.site
+        )
         closes = name in self.closing
         if task.group is not None and self._is_misspelt(task.group):
             says = f"there is no group '{task.group[:80]}' in groups:"
@@ -150,8 +157,10 @@ class TaskReader:
         of = task.cleanup or task.undo
         named = None if of is None else of.of
         return WrittenTask(
-            name, kind, lane, section, (), task.priority, task.weight, policy, when, each, named, task.repeat
-        )
+            name, kind, lane, section, (), task.priority, task.weight, policy, when, each, named, task.repeat,
+            said=frozenset(task.model_fields_set & {"priority", "retry"}),
+            open_limits=tuple(use for use in task.limits if OPEN in use.name),
+        )  # fmt: skip
 
     def _is_misspelt(self, group: str) -> bool:
         """Tell whether a group resembles one of the workflow. Of very many, only the first ones are compared."""
@@ -273,6 +282,11 @@ def _policy(task: TaskFields, section: Mapping[str, Json], *, closes: bool) -> P
         delay_s=_seconds(task.delay),
         abort_on=task.abort_on,
         approve=task.approve,
+        task_class=task.task_class,
+        requires=task.requires,
+        prefer=task.prefer,
+        spread=task.spread,
+        together=task.together,
     )
 
 

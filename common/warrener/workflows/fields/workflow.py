@@ -8,16 +8,16 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
-from pydantic import Field
+from pydantic import AfterValidator, Field
 
 from warrener.values.json_text import Json
 from warrener.values.problems import Problem
 from warrener.workflows.fields.checks import NameRule, Written, check_fields, check_name, without_not_built
 from warrener.workflows.fields.params import Param, read_params
 from warrener.workflows.fields.sites import with_sites
-from warrener.workflows.fields.task_fields import SiteName, WrittenTask
+from warrener.workflows.fields.task_fields import ClassName, SiteName, WrittenTask, check_early
 from warrener.workflows.fields.tasks import TaskReader, read_defaults
 
 if TYPE_CHECKING:
@@ -53,6 +53,14 @@ class GroupFields(Written):
     max: int = Field(ge=1, le=1_000_000, strict=True)
 
 
+class Concurrency(Written):
+    """So many runs with the same key go on at once in a project; `when_full` says what becomes of one more."""
+
+    key: Annotated[str, AfterValidator(check_early)] = Field(min_length=1, max_length=1_000)
+    max: int = Field(default=1, ge=1, le=1_000, strict=True)
+    when_full: Literal["queue", "reject", "replace_waiting", "cancel_running"] = "queue"
+
+
 class WorkflowTop(Written):
     """The top of a workflow."""
 
@@ -61,6 +69,8 @@ class WorkflowTop(Written):
     description: str = ""
     params: dict[str, Any] = Field(default={})
     site: SiteName = ""
+    task_class: ClassName = Field(default="", alias="class")
+    concurrency: Concurrency | None = None
     defaults: dict[str, Any] = Field(default={})
     tasks: dict[str, Any]
     closing: tuple[str, ...] = Field(default=(), alias="finally", max_length=1_000)
@@ -82,6 +92,7 @@ class WrittenWorkflow:
     """The tasks that begin once all others have ended."""
     on_failure: str | None = None
     groups: Mapping[str, int] = field(default_factory=dict)
+    concurrency: Concurrency | None = None
 
 
 def read(definition: Mapping[str, Json], problems: list[Problem]) -> WrittenWorkflow | None:
@@ -101,17 +112,19 @@ def read(definition: Mapping[str, Json], problems: list[Problem]) -> WrittenWork
     groups = {name: group.max for name, group in header.groups.items()}
     if header.max_parallel is not None:
         groups[""] = header.max_parallel
-    defaults = read_defaults(header.defaults, problems)
+    defaults = read_defaults(({"class": header.task_class} if header.task_class else {}) | header.defaults, problems)
     reader = TaskReader(defaults, header.tasks, problems, frozenset(header.closing), groups)
     tasks = with_sites(tuple(reader.read(name) for name in header.tasks), header.site, header.tasks, problems)
     if sum(task.policy.adds for task in tasks) > MAX_ADDING:
         says = f"more than {MAX_ADDING} tasks add others, and each time the whole workflow is read again"
         problems.append(Problem(("tasks",), f"{says}; let one task add them all"))
-    if len({task.lane for task in tasks}) > MAX_LINES:
-        says = f"its tasks stand in more than {MAX_LINES:,} lines: let more share their limits, site, target and app"
+    if len({(task.lane, task.open_limits, task.policy.requires) for task in tasks}) > MAX_LINES:
+        says = f"its tasks stand in more than {MAX_LINES:,} lines: let more share limits, requires, site and app"
         problems.append(Problem(("tasks",), says))
     on_failure = None if header.on_failure == "continue" else header.on_failure
-    return WrittenWorkflow(header.workflow, header.version, params, tasks, header.closing, on_failure, groups)
+    return WrittenWorkflow(
+        header.workflow, header.version, params, tasks, header.closing, on_failure, groups, header.concurrency
+    )
 
 
 def _header(fields: Mapping[str, Json], problems: list[Problem]) -> WorkflowTop | None:

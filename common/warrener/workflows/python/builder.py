@@ -90,6 +90,12 @@ class Task:
     on_lost: str | None = None
     on_site_lost: str | None = None
     limits: Iterable[Mapping[str, Any] | str] | Mapping[str, Any] | str | None = None
+    task_class: str | None = None
+    """`class` in YAML."""
+    requires: Iterable[str] | str | None = None
+    prefer: Iterable[Mapping[str, Any] | str] | Mapping[str, Any] | str | None = None
+    spread: Mapping[str, Any] | None = None
+    together: Mapping[str, Any] | None = None
 
     def __repr__(self) -> str:
         """Show the fields that were given, except `needs`: those would show all tasks before this one."""
@@ -142,7 +148,7 @@ class Task:
 
     def fields(self) -> dict[str, Json]:
         """Return the fields of the task as YAML has them under its name."""
-        said = {name: getattr(self, name) for name in _FIELDS}
+        said = {"class": self.task_class} | {name: getattr(self, name) for name in _FIELDS}
         needs = self.needs if isinstance(self.needs, (str, Mapping)) else list(self.needs or ())
         return {name: _json(value) for name, value in said.items() if value is not None} | (
             {"needs": _json(needs)} if needs else {}
@@ -152,8 +158,8 @@ class Task:
 _FIELDS = (
     "description", "join", "when", "recovers", "allow_failure", "for_each", "delay", "approve", "adds", "repeat",
     "cleanup", "undo", "abort_on", "decides", "group", "priority", "weight", "timeout", "lease", "grace", "deadline",
-    "expect", "retry", "on_lost", "on_site_lost", "limits", "site", "added_by", "env", "stage", "job", "call",
-    "switch", "workflow", "params",
+    "expect", "retry", "on_lost", "on_site_lost", "limits", "site", "requires", "prefer", "spread", "together",
+    "added_by", "env", "stage", "job", "call", "switch", "workflow", "params",
 )  # fmt: skip
 
 
@@ -190,6 +196,8 @@ class Workflow:
         max_parallel: int | None = None,
         groups: Mapping[str, Any] | None = None,
         site: str | None = None,
+        task_class: str | None = None,
+        concurrency: Mapping[str, Any] | None = None,
     ) -> None:
         self.name = name
         self.params = _References("params", params or {})
@@ -201,7 +209,8 @@ class Workflow:
         self.attempt = Reference("attempt")
         """The number of a task's attempt, from 1."""
         self._top = {"workflow": name, "version": version, "description": description, "params": params, "site": site,
-                     "on_failure": on_failure, "max_parallel": max_parallel, "groups": groups}  # fmt: skip
+                     "on_failure": on_failure, "max_parallel": max_parallel, "groups": groups, "class": task_class,
+                     "concurrency": concurrency}  # fmt: skip
         self._defaults = defaults
         self._tasks: dict[str, Task] = {}
         self._closing: list[Task] = []
@@ -221,10 +230,10 @@ class Workflow:
             raise InvalidWorkflow([f"a str is the text of a workflow; for a file, give Path({path_or_text[:200]!r})"])
         read = read_workflow(path_or_text).definition
         top = {name: value for name, value in read.items() if name not in ("workflow", "workflows", "tasks", "finally")}
-        workflow = cls(read["workflow"], **top)
+        workflow = cls(read["workflow"], **_as_keywords(top))
         workflow._read = read
         for name, fields in read["tasks"].items():
-            workflow.task(name, **fields)
+            workflow.task(name, **_as_keywords(fields))
         workflow.finally_(*(workflow.tasks[name] for name in read.get("finally", ())))
         return workflow
 
@@ -323,6 +332,10 @@ class Workflow:
     def to_yaml(self) -> str:
         """Write the workflow as YAML."""
         return as_yaml(self.definition())
+
+
+def _as_keywords(fields: Mapping[str, Any]) -> dict[str, Any]:
+    return {"task_class" if name == "class" else name: value for name, value in fields.items()}
 
 
 def as_yaml(definition: Mapping[str, Json]) -> str:

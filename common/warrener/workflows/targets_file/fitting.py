@@ -39,7 +39,7 @@ def fitted(plan: Plan, described: Described, *, late: bool = False) -> Plan:
     fitting = _Fitting(described, late)
     tasks = tuple(fitting.fit(task) if task.kind is Kind.JOB else task for task in plan.tasks)
     if not late and any(target.accounts for target in described.targets.values()):
-        tasks = tuple(_under_account(task, plan.owner, described, fitting.problems) for task in tasks)
+        tasks = tuple(_under_account(task, plan.run.owner, described, fitting.problems) for task in tasks)
     size = plan.size + sum(len(task.text) - len(old.text) for task, old in zip(tasks, plan.tasks, strict=True))
     if size > MAX_PLAN_BYTES:
         says = f"with what their targets give them, the jobs of this run have more than {MAX_PLAN_BYTES:,} bytes"

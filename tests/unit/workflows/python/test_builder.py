@@ -214,7 +214,7 @@ def test_a_job_in_python_names_its_program_as_in_yaml() -> None:
 
 def test_every_field_of_yaml_can_be_said_in_python() -> None:
     said = {name: [name] for name in TaskFields.model_fields}
-    assert Workflow("w").task("a", **said).fields() == said
+    assert Workflow("w").task("a", **said).fields() == {name.removeprefix("task_"): one for name, one in said.items()}
     by_methods = {"workflow", "tasks", "closing", "workflows"}
     assert WorkflowTop.model_fields.keys() - by_methods == inspect.signature(Workflow).parameters.keys() - {"name"}
 

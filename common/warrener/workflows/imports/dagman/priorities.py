@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from warrener.workflows.fields.policy import DEFAULT_PRIORITY
+from warrener.rules.ordering import DEFAULT_PRIORITY
 
 LEVELS = 10
 

@@ -7,9 +7,9 @@ from pathlib import PurePosixPath
 
 from warrener.errors import InvalidWorkflow
 from warrener.files.folder import Folder, Line, Missing, Unreadable
+from warrener.rules.ordering import DEFAULT_PRIORITY
 from warrener.values.json_text import Json
 from warrener.values.problems import printable
-from warrener.workflows.fields.policy import DEFAULT_PRIORITY
 from warrener.workflows.fields.workflow import MAX_BYTES, MAX_WORKFLOWS
 from warrener.workflows.imports.dagman.dag import Abort, Dag, Retries, Script, Sort, below
 from warrener.workflows.imports.dagman.description import Description, read_description

@@ -1,0 +1,85 @@
+"""Tasks and their classes. A plan is classed before it is stored, so a run keeps what it was planned with. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from warrener.errors import InvalidWorkflow
+from warrener.kinds import WITHOUT_WORKERS, Kind
+from warrener.lanes import limits_in
+from warrener.rules.limits import QUOTA, Use, uses_of
+from warrener.values.problems import meant
+from warrener.workflows.planning import Plan, RunFacts, TaskPlan
+from warrener.workflows.run_limits import with_uses
+from warrener.workflows.scheduling_file.scheduling import DEFAULT_CLASS, ClassFields, ClassRule, Scheduling
+from warrener.workflows.templates.requirements import requirement
+
+_NO_CLASS = ClassFields()
+_NO_RULE = ClassRule(when="true")
+
+
+def classed(plan: Plan, file: Scheduling) -> Plan:
+    """Return a plan with the classes of its tasks, and with the quota of its owner; raises InvalidWorkflow.
+
+    The word of the submission goes before that of the workflow, then comes the first rule that matches.
+    """
+    run = plan.run
+    if not (plan.classes or run.task_class or file.rules or file.quotas or DEFAULT_CLASS in file.classes):
+        return plan
+    named = {run.task_class} if run.task_class else plan.classes
+    if problems := [says for name in sorted(named)[:10] if (says := _refusal(name, run, file))]:
+        raise InvalidWorkflow(problems)
+    about = {"workflow": plan.name, "owner": run.owner, "project": run.project}
+    rule = next((one for one in file.rules if requirement(one.when).holds(about)), _NO_RULE)
+    made: dict[object, dict[str, Any]] = {}
+    tasks = []
+    for task in plan.tasks:
+        key = task.lane, task.priority, task.policy_text, task.said
+        if key not in made:
+            made[key] = _changed(task, run, rule, file)
+        tasks.append(replace(task, **made[key]))
+    return replace(plan, tasks=tuple(tasks))
+
+
+def _refusal(name: str, run: RunFacts, file: Scheduling) -> str | None:
+    if name not in file.classes:
+        return f"class: there is no class '{name}'{meant(name, file.classes)}; there are {', '.join(file.classes)}"
+    allow, is_inherited = file.classes[name].allow, run.is_inner and run.task_class
+    if allow is None or is_inherited or run.owner in allow.owners or run.project in allow.projects:
+        return None
+    return f"class: {run.owner} may not use the class {name}; an admin can add the owner or the project to its `allow`"
+
+
+def _changed(task: TaskPlan, run: RunFacts, rule: ClassRule, file: Scheduling) -> dict[str, Any]:
+    """Return the fields of a task that its class changes."""
+    chosen = run.task_class or task.policy.task_class
+    if task.kind is Kind.WORKFLOW and not chosen and rule is _NO_RULE:
+        return {}  # the tasks of its run have classes of their own
+    name = chosen or rule.task_class or (DEFAULT_CLASS if DEFAULT_CLASS in file.classes else "")
+    fields, priority = file.classes.get(name, _NO_CLASS), task.priority
+    if run.priority is None and "priority" not in task.said:
+        usual = (fields.priority, rule.priority) if chosen else (rule.priority, fields.priority)
+        priority = min(next(one for one in (*usual, priority) if one is not None), fields.max_priority)
+    if priority > fields.max_priority:
+        where = f"tasks.{task.name}.priority" if run.priority is None else "priority"
+        raise InvalidWorkflow([f"{where}: {priority} is more than the class {name} allows: {fields.max_priority}"])
+    policy = task.policy.model_copy(update={"task_class": name, **_filled(task, fields)})
+    quota = [] if file.quota(run.owner).max_running is None else [Use(QUOTA + run.owner, 1)]
+    own = {use.name for use in uses_of(limits_in(task.lane))}
+    lane = with_uses(task.lane, [*(use for use in fields.limits if use.name not in own), *quota])
+    text = policy.model_dump_json(exclude_defaults=True)
+    return {"lane": lane, "priority": priority, "policy": policy, "policy_text": text}
+
+
+def _filled(task: TaskPlan, fields: ClassFields) -> dict[str, Any]:
+    """Return the fields of a policy that nobody wrote. A task without a worker has none: retries would multiply."""
+    if task.kind in WITHOUT_WORKERS:
+        return {}
+    found: dict[str, Any] = {"within": fields.within}
+    for name, usual in (("grace_s", fields.grace), ("deadline_s", fields.deadline)):
+        if usual is not None and getattr(task.policy, name) is None:
+            found[name] = usual.total_seconds()
+    if fields.retry is not None and "retry" not in task.said:
+        found["retry"] = fields.retry
+    return found
