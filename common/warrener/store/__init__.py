@@ -26,11 +26,12 @@ from warrener.closing import Closing
 from warrener.ids import BootId, RunId
 from warrener.rules.alerts import Alert
 from warrener.rules.fleet.penalties import Penalty
+from warrener.store.admin_files import AdminFile
 from warrener.store.alerts import Alerts, Delays, Letters
 from warrener.store.configuration import Configuration
 from warrener.store.evidence import Evidence, LogPiece, ParkedMessage, Stray
 from warrener.store.intents import Intents, Intervention, Wish
-from warrener.store.limits import Limits
+from warrener.store.limits import Charge, Hold, KeptLimit, Limits
 from warrener.store.mail import Mail
 from warrener.store.maps import ItemsRow, MapRow, Maps
 from warrener.store.past import Past
@@ -38,7 +39,6 @@ from warrener.store.restraints import Death, Restraints
 from warrener.store.run_times import RunTimes
 from warrener.store.runs import DefinitionRow, Mark, RunRow, Runs
 from warrener.store.shards import Schedulers, Shards
-from warrener.store.targets import TargetsFiles
 from warrener.store.tasks import AttemptRow, Need, TaskChange, TaskRow, Tasks, UsageRow
 
 T = TypeVar("T")
@@ -85,6 +85,10 @@ class Changes:
     """Runs that a person retries: the suspicions against their tasks are forgotten."""
     penalties: Sequence[Penalty] = ()  # new penalties, or others for hosts that have one
     cleared: Sequence[str] = ()  # hosts that lose their penalty
+    kept: list[KeptLimit] = field(default_factory=list)
+    given_back: list[tuple[RunId, int, str]] = field(default_factory=list)  # kept limits; none that is kept anew
+    lapsed: Sequence[Hold] = ()  # holds whose time is over, unless they are renewed meanwhile
+    charges: Sequence[Charge] = ()
 
 
 class Transaction(Protocol):
@@ -101,7 +105,8 @@ class Transaction(Protocol):
     past: Past
     run_times: RunTimes
     configuration: Configuration
-    targets: TargetsFiles
+    targets: AdminFile
+    scheduling: AdminFile
     alerts: Alerts
     letters: Letters
     delays: Delays

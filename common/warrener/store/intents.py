@@ -12,9 +12,9 @@ from warrener.runs import RunState
 
 What = Literal[
     "cancel", "retry", "rerun", "skip", "pause", "resume", "approve", "reject", "halt", "change", "add", "rescue",
-    "release",
+    "release", "reline",
 ]  # fmt: skip
-"""The kinds of intents. People want neither `halt` nor `release`: schedulers ask for these themselves."""
+"""The kinds of intents. Schedulers ask for `halt`, `release` and `reline` themselves."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -40,6 +40,11 @@ class RunRow:
     groups: str | None = None
     parent: RunId | None = None
     parent_n: int | None = None
+    task_class: str | None = None
+    concurrency: str | None = None
+    most_runs: int | None = None
+    when_full: str | None = None
+    blocked: bool | None = None
     revised: bool = field(default=False, init=False)
     """Whether its definition, its parameters or its priority have changed since it was read."""
 
@@ -124,6 +129,17 @@ class Runs(Protocol):
 
     def count_accepted(self, most: int) -> int:
         """Count the runs of all shards that are not expanded yet, up to a number."""
+        ...
+
+    def concurrent(self, key: str, limit: int) -> Sequence[RunRow]:
+        """Return unfinished runs with a key of `concurrency`: those that go on, the blocked, and the undecided.
+
+        Of each of these there are the first `limit`, the oldest first.
+        """
+        ...
+
+    def open_by_owner(self) -> dict[str, int]:
+        """Count the unfinished runs of each owner, without those that work for others."""
         ...
 
     def load(self, ids: Collection[RunId]) -> dict[RunId, RunRow]: ...

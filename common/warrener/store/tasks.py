@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from typing import Protocol
 
 from warrener.ids import DEFAULT_PROJECT, AttemptRef, BootId, RunId, TaskRef, WorkerName
-from warrener.lanes import Lane, lane_in, limits_in, line_of, site_in
+from warrener.lanes import Lane, lane_in, limits_in, line_of, profile_in, site_in
 from warrener.rules.retries import Failure, names_of
 from warrener.states import Move, State
 
@@ -20,7 +20,8 @@ Need = tuple[RunId, int, int, str | None]
 class TaskRow:
     """A task in the store; `stores/tables.py` explains the columns.
 
-    It is made with its line. `lane` is the lane of that, `limits` names its limits, and `site` its own site.
+    It is made with its line. `lane` is the lane of that, `limits` names its limits, `site` its own site, and
+    `profile` is the one that it had when it was last ready.
     """
 
     run: RunId
@@ -56,21 +57,24 @@ class TaskRow:
     joined: int | None = None
     excused: bool | None = None
     parent: int | None = None
+    owner: str | None = None
     message: str | None = None
     output: str | None = None
     limits: str = field(default="", init=False)
     site: str = field(default="", init=False)
+    profile: str = field(default="", init=False)
     ref: TaskRef = field(init=False, repr=False)
 
     def __post_init__(self) -> None:
         self.ref = TaskRef(self.run, self.n)
-        if "@" in self.lane or "/" in self.lane:
+        if "@" in self.lane or "/" in self.lane or "?" in self.lane:
+            self.profile = profile_in(self.lane)
             self.limits, self.site, self.lane = limits_in(self.lane), site_in(self.lane), lane_in(self.lane)
 
     @property
     def line(self) -> Lane:
         """The line in which it stands while it is ready."""
-        return line_of(self.lane, self.limits, self.site)
+        return line_of(self.lane, self.limits, self.site, self.profile)
 
     @property
     def attempt_ref(self) -> AttemptRef:
@@ -85,13 +89,14 @@ HEAVY = ("message", "output")
 class TaskChange:
     """A task that moved, and its state and attempt before, which the store must still have.
 
-    `rewritten`: its section has changed as well.
+    `rewritten`: its section has changed as well. `relined`: its profile has.
     """
 
     row: TaskRow
     was: State
     was_attempt: int
     rewritten: bool = False
+    relined: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -239,6 +244,10 @@ class Tasks(Protocol):
         """Return the lines of all tasks of a run."""
         ...
 
+    def first_together(self, run: RunId) -> WorkerName | None:
+        """Return the worker of a succeeded task of a run that says `together`, and names no others in it."""
+        ...
+
     def numbers_by_name(self, run: RunId, names: Collection[str]) -> dict[str, int]:
         """Return the numbers of those tasks of a run that have one of these names."""
         ...
@@ -264,8 +273,16 @@ class Tasks(Protocol):
         ...
 
     def in_flight(self, shards: Collection[int]) -> Sequence[TaskRow]: ...
+    def at_workers(self, workers: Collection[str]) -> Sequence[TaskRow]:
+        """Return the tasks in flight at some workers, without their sections."""
+        ...
+
     def ready(self, shards: Collection[int], lane: Lane, limit: int) -> Sequence[TaskRow]:
         """Return the first ready tasks of a lane, in their order."""
+        ...
+
+    def ahead(self, row: TaskRow, most: int) -> int:
+        """Count the ready tasks of all shards that stand before one in its line, up to a number."""
         ...
 
     def ready_lanes(self, shards: Collection[int]) -> Sequence[Lane]: ...

@@ -39,11 +39,14 @@ from warrener.stores.tables import (
     Moment,
     alerts,
     attempts,
+    charges,
     deaths,
+    holds,
     inbox,
     intents,
     interventions,
     items,
+    kept_limits,
     logs,
     maps,
     marks,
@@ -65,7 +68,8 @@ _DIALECT = postgresql.dialect()  # type: ignore[no-untyped-call]
 
 _RUN = tuple(field.name for field in fields(RunRow) if field.init)
 _TASK = tuple(column.name for column in tasks.c if column is not tasks.c.changed)
-_RULED = ("closing", "on_failure", "outcome")
+_RULED = ("closing", "on_failure", "outcome", "blocked")
+_SUBMITTED = ("task_class", "concurrency", "most_runs", "when_full")
 _RUN_CHANGES = ("state", "tasks", "unfinished", "failed", "cancelled", "site", "finished_at", "paused_at", *_RULED)
 _TASK_CHANGES = (
     "state", "unmet", "level", "ready_at", "due_at", "attempt", "tries", "worker", "boot", "ordered_at", "started_at",
@@ -79,12 +83,12 @@ _FAILED = ("cause", "message", "exit_code")
 _BRANCHED = ("joined", "excused")
 _MAP_CHANGES = ("size", "made", "ended", "failed", "is_open")
 _REWRITTEN = (
-    "section", "templated", "kind", "lane", "policy", "priority", "weight", "deadline_at", "fanout", "minus_path_s",
+    "section", "templated", "kind", "policy", "priority", "weight", "deadline_at", "fanout", "minus_path_s",
 )  # fmt: skip
 """Written when the section of a task, or its whole form, has changed; otherwise these columns stay as they are."""
 _REVISED = ("digest", "params", "priority", "groups")
 """The same for a run that was revised."""
-_KEPT = frozenset({*_REWRITTEN, *_REVISED})
+_KEPT = frozenset({"lane", *_REWRITTEN, *_REVISED})
 
 
 @dataclass(frozen=True, slots=True, eq=False)  # caches find it by its identity
@@ -147,12 +151,13 @@ def _attributes(columns: Iterable[str]) -> Callable[[Any], tuple[Any, ...]]:
     return attrgetter(*("line" if name == "lane" else name for name in columns))
 
 
-_form = _attributes(_REWRITTEN)
+_form = attrgetter(*_REWRITTEN)
 _NO_FORM = (None,) * len(_REWRITTEN)
 
 
 def _change(change: TaskChange) -> tuple[Any, ...]:
-    return _moved(change) + (_form(change.row) if change.rewritten else _NO_FORM)
+    line = change.row.line if change.rewritten or change.relined else None
+    return (*_moved(change), line, *(_form(change.row) if change.rewritten else _NO_FORM))
 
 
 _moved_run = attrgetter("id", *_RUN_CHANGES)
@@ -189,12 +194,12 @@ def _rows(field: str, table: Table, values: Callable[[Any], tuple[Any, ...]] | N
 _PARTS = (
     _rows("definitions", workflows, once=True),
     _Edit("new_runs", "insert", runs, _RUN, attrgetter(*_RUN),
-          sparse=(("project",), ("paused_at",), _RULED, ("groups",), ("parent", "parent_n"))),
+          sparse=(("project",), ("paused_at",), _RULED, ("groups",), ("parent", "parent_n"), _SUBMITTED)),
     _Edit("new_tasks", "insert", tasks, _TASK, _attributes(_TASK),
           sparse=(_HELD + _ENDED + _FAILED, ("project",), _BRANCHED, ("parent",))),
     _rows("needs", needs, tuple, sparse=(("condition",),)),
-    _Edit("tasks", "update", tasks, ("run", "n", "state", "attempt", *_TASK_CHANGES, *_REWRITTEN), _change, guards=4,
-          sparse=(("worker",), ("boot",), _ENDED, _FAILED, _BRANCHED, _REWRITTEN)),
+    _Edit("tasks", "update", tasks, ("run", "n", "state", "attempt", *_TASK_CHANGES, "lane", *_REWRITTEN), _change,
+          guards=4, sparse=(("lane",), ("worker",), ("boot",), _ENDED, _FAILED, _BRANCHED, _REWRITTEN)),
     _Edit("runs", "update", runs, ("id", *_RUN_CHANGES, *_REVISED), _changed_run, guards=1,
           sparse=(("paused_at",), _RULED, _REVISED)),
     _Edit("cut", "delete", needs, ("run", "upstream", "n"), tuple),
@@ -221,6 +226,10 @@ _PARTS = (
     _Edit("pardoned", "delete", deaths, ("run",), lambda one: (one,)),
     _rows("penalties", penalties, anew=True),
     _Edit("cleared", "delete", penalties, ("host",), lambda one: (one,)),
+    _rows("kept", kept_limits, tuple, anew=True),
+    _Edit("given_back", "delete", kept_limits, ("run", "n", "name"), tuple),
+    _Edit("lapsed", "delete", holds, ("id", "until"), attrgetter("id", "until")),
+    _rows("charges", charges, tuple, anew=True),
 )  # fmt: skip
 LOCKED = tuple(dict.fromkeys(["shards", *(part.table.name for part in _PARTS)]))
 """The tables in the order in which a scheduler locks them. A program that needs several tables for itself locks them in

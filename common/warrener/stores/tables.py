@@ -102,6 +102,8 @@ IS_IN_FLIGHT = text("state IN ('ordered', 'running', 'unreachable', 'cancelling'
 HAS_DEADLINE = text("deadline_at < 253370764800000000 AND finished_at IS NULL")  # the number is `NEVER`
 """The conditions of partial indexes. Queries use them word for word: a bound parameter would hide the index."""
 
+IS_ACCEPTED = text("state = 'accepted' AND blocked IS NOT TRUE")
+IS_CONCURRENT = text("concurrency IS NOT NULL AND finished_at IS NULL")
 IS_OPEN = text("is_open")
 
 AGEING = "(ready_at - CAST(priority + level AS BIGINT) * 600000000)"
@@ -192,6 +194,20 @@ runs = Table(
     Column("groups", Text),  # how many tasks of each group may go on at once, as JSON; "" is for all of them
     Column("parent", Text),  # the run with the task that this run works for
     Column("parent_n", Integer),
+    Column("task_class", Text),  # of all its tasks, by its submission
+    Column("concurrency", Text),  # its project and its key
+    Column("most_runs", Integer),  # how many runs with that key go on at once
+    Column("when_full", Text),
+    Column("blocked", Boolean),  # whether it waits for others with its key; none: no scheduler has decided that
+    Index(
+        "runs_concurrent",
+        "concurrency",
+        "blocked",
+        "accepted_at",
+        "id",
+        sqlite_where=IS_CONCURRENT,
+        postgresql_where=IS_CONCURRENT,
+    ),
     Index(
         "runs_children",
         "parent",
@@ -209,8 +225,8 @@ runs = Table(
     Index(
         "runs_accepted",
         "id",
-        sqlite_where=text("state = 'accepted'"),
-        postgresql_where=text("state = 'accepted'"),
+        sqlite_where=IS_ACCEPTED,
+        postgresql_where=IS_ACCEPTED,
     ),
     Index(
         "runs_over",
@@ -243,7 +259,7 @@ tasks = Table(
     Column("shard", SmallInteger, nullable=False),
     Column("name", Text, nullable=False),
     Column("kind", Text, nullable=False),
-    Column("lane", Text, nullable=False),  # with its limits and its site, if it has any: licence,tape*2@job/west
+    Column("lane", Text, nullable=False),  # its line, with limits, site and profile: licence,tape*2@job/west?p9
     Column("workflow", Text, nullable=False),
     Column("section", Text, nullable=False),
     Column("templated", Boolean, nullable=False),
@@ -274,6 +290,7 @@ tasks = Table(
     Column("excused", Boolean),  # whether the run may succeed although this task failed
     Column("parent", Integer),  # the number of its map, if it is an item
     Column("changed", BigInteger),  # the change number of its last write; the database gives it
+    Column("owner", Text),  # that of its run; none in tasks of earlier releases
     PrimaryKeyConstraint("run", "n"),
     Index(
         "tasks_ready",
@@ -394,14 +411,20 @@ configuration = Table(
     UniqueConstraint("version", name="configuration_version"),
 )
 
-targets = Table(
-    "targets",
-    metadata,
-    Column("version", Integer, primary_key=True, autoincrement=False),
-    Column("text", Text, nullable=False),  # JSON: the whole file
-    Column("by", Text, nullable=False),
-    Column("at", Moment, nullable=False),
-)
+
+def _versions(name: str) -> Table:
+    """Make the table of a file that admins apply."""
+    return Table(
+        name,
+        metadata,
+        Column("version", Integer, primary_key=True, autoincrement=False),
+        Column("text", Text, nullable=False),  # JSON: the whole file
+        Column("by", Text, nullable=False),
+        Column("at", Moment, nullable=False),
+    )
+
+
+targets, scheduling = _versions("targets"), _versions("scheduling")
 
 run_times = Table(
     "run_times",
@@ -417,8 +440,10 @@ run_times = Table(
 drains = Table(
     "drains",
     metadata,
-    Column("what", Text, nullable=False),  # worker, host
+    Column("what", Text, nullable=False),  # worker, host, target, site; or of a pause: class, owner, …
     Column("name", Text, nullable=False),
+    Column("begins_at", Moment),
+    Column("ends_at", Moment),
     Column("by", Text, nullable=False),
     Column("reason", Text, nullable=False),
     Column("at", Moment, nullable=False),
@@ -430,9 +455,56 @@ limits = Table(
     metadata,
     Column("name", Text, primary_key=True),  # or the beginning of names, with a star
     Column("most", Integer, nullable=False),
+    Column("starts", Integer),  # its rate: so many in `per_s`
+    Column("per_s", Double),
+    Column("burst", Integer),
     Column("by", Text, nullable=False),
     Column("reason", Text, nullable=False),
     Column("at", Moment, nullable=False),
+)
+
+buckets = Table(
+    "buckets",
+    metadata,
+    Column("name", Text, primary_key=True),  # of a limit with a rate; a bucket without a row is full
+    Column("tokens", Double, nullable=False),
+    Column("at", Moment, nullable=False),
+    Column("full_at", Moment, nullable=False),
+)
+
+kept_limits = Table(
+    "kept_limits",
+    metadata,
+    Column("run", Text, nullable=False),
+    Column("n", Integer, nullable=False),  # -1: the run itself keeps it
+    Column("name", Text, nullable=False),
+    Column("weight", Integer, nullable=False),
+    Column("shard", SmallInteger, nullable=False),
+    Column("at", Moment, nullable=False),
+    PrimaryKeyConstraint("run", "n", "name"),
+)
+
+holds = Table(
+    "holds",
+    metadata,
+    Column("id", Text, primary_key=True),
+    Column("name", Text, nullable=False),  # of the limit
+    Column("weight", Integer, nullable=False),
+    Column("by", Text, nullable=False),
+    Column("reason", Text, nullable=False),
+    Column("at", Moment, nullable=False),
+    Column("until", Moment, nullable=False),
+)
+
+charges = Table(
+    "charges",
+    metadata,
+    Column("lane", Text, nullable=False),
+    Column("key", Text, nullable=False),  # an owner or a project
+    Column("scheduler", Text, nullable=False),  # each adds to rows of its own, so no tick waits for another's
+    Column("slot_s", Double, nullable=False),  # as decayed until `at`
+    Column("at", Moment, nullable=False),
+    PrimaryKeyConstraint("lane", "key", "scheduler"),
 )
 
 portions = Table(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from sqlalchemy import Connection
 
 from warrener.store import Changes, Transaction
+from warrener.store.admin_files import AdminFile
 from warrener.store.alerts import Alerts, Delays, Letters
 from warrener.store.configuration import Configuration
 from warrener.store.evidence import Evidence
@@ -17,9 +18,9 @@ from warrener.store.restraints import Restraints
 from warrener.store.run_times import RunTimes
 from warrener.store.runs import Runs
 from warrener.store.shards import Schedulers, Shards
-from warrener.store.targets import TargetsFiles
 from warrener.store.tasks import Tasks
 from warrener.stores.changes import count_change, write_to_postgresql, write_to_sqlite
+from warrener.stores.queries.admin_files import SqlAdminFile
 from warrener.stores.queries.alerts.delays import SqlDelays
 from warrener.stores.queries.alerts.episodes import SqlAlerts
 from warrener.stores.queries.alerts.letters import SqlLetters
@@ -34,8 +35,8 @@ from warrener.stores.queries.restraints import SqlRestraints
 from warrener.stores.queries.run_times import SqlRunTimes
 from warrener.stores.queries.runs import SqlRuns
 from warrener.stores.queries.shards import SqlSchedulers, SqlShards
-from warrener.stores.queries.targets import SqlTargetsFiles
 from warrener.stores.queries.tasks import SqlTasks
+from warrener.stores.tables import scheduling, targets
 
 
 class SqlTransaction:
@@ -54,7 +55,8 @@ class SqlTransaction:
         self.past: Past = SqlPast(connection)
         self.run_times: RunTimes = SqlRunTimes(connection)
         self.configuration: Configuration = SqlConfiguration(connection)
-        self.targets: TargetsFiles = SqlTargetsFiles(connection)
+        self.targets: AdminFile = SqlAdminFile(connection, targets)
+        self.scheduling: AdminFile = SqlAdminFile(connection, scheduling)
         self.alerts: Alerts = SqlAlerts(connection)
         self.letters: Letters = SqlLetters(connection)
         self.delays: Delays = SqlDelays(connection)

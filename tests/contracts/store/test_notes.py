@@ -13,11 +13,11 @@ from warrener.broker import Message
 from warrener.errors import StoreRefused
 from warrener.ids import TaskRef
 from warrener.store import Changes, Store
+from warrener.store.admin_files import FileVersion
 from warrener.store.configuration import ConfiguredRow
 from warrener.store.evidence import LogPiece, ParkedMessage, Stray
 from warrener.store.intents import Intervention, Wish
 from warrener.store.run_times import RunTime
-from warrener.store.targets import TargetsRow
 
 
 async def test_the_inbox_remembers_for_a_while(store: Store) -> None:
@@ -127,7 +127,7 @@ async def test_settings_that_are_configured_at_once_get_versions_of_their_own(op
 
 async def test_the_newest_targets_file_holds(store: Store) -> None:
     assert await store.read(lambda tx: (tx.targets.version(), tx.targets.newest())) == (0, None)
-    rows = [TargetsRow(version, "{}", "ada", NOW + timedelta(seconds=version)) for version in (1, 2)]
+    rows = [FileVersion(version, "{}", "ada", NOW + timedelta(seconds=version)) for version in (1, 2)]
     await store.transact(lambda tx: [tx.targets.add(row) for row in rows])
     assert await store.read(lambda tx: (tx.targets.version(), tx.targets.newest())) == (2, rows[1])
     with pytest.raises(StoreRefused):

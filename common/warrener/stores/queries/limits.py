@@ -4,33 +4,47 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
+from datetime import datetime
+from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, TextClause, delete, func, insert, select
+from sqlalchemy import ColumnElement, Connection, Row, TextClause, delete, func, insert, select
 
 from warrener.lanes import Lane
-from warrener.rules.limits import Portion
-from warrener.store.limits import Holder, LimitRow, Standing
+from warrener.rules.limits import Portion, StartRate
+from warrener.store.limits import Bucket, Charge, Hold, Holder, KeptLimit, LimitRow, Standing
 from warrener.stores.rows import Rows, one_of
-from warrener.stores.tables import IS_IN_FLIGHT, IS_READY, deployment, limits, portions, tasks
+from warrener.stores.tables import (
+    IS_IN_FLIGHT,
+    IS_READY,
+    buckets,
+    charges,
+    deployment,
+    holds,
+    kept_limits,
+    limits,
+    portions,
+    tasks,
+)
 
 _HAS_LIMITS = tasks.c.lane.contains("@")
+_HOLDS = select(holds).order_by(holds.c.at, holds.c.id)
 _PORTION = tuple(portions.c[name] for name in Portion._fields)
 
 
 class SqlLimits:
-    """Queries over `limits` and `portions`."""
+    """Queries over `limits`, `portions`, `kept_limits`, `holds`, `buckets` and `charges`."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
     def all(self) -> Sequence[LimitRow]:
         rows = self._connection.execute(select(limits).order_by(limits.c.name))
-        return [LimitRow(row.name, row.most, row.by, row.reason, row.at) for row in rows]
+        return [LimitRow(row.name, row.most, row.by, row.reason, row.at, _rate(row)) for row in rows]
 
     def set(self, limit: LimitRow) -> None:
         self.remove(limit.name)
         values = {"name": limit.name, "most": limit.most, "by": limit.by, "reason": limit.reason, "at": limit.at}
-        self._connection.execute(insert(limits), values)
+        self._connection.execute(insert(limits), values | (limit.rate._asdict() if limit.rate else {}))
 
     def remove(self, name: str) -> bool:
         return bool(self._connection.execute(delete(limits).where(limits.c.name == name)).rowcount)
@@ -52,6 +66,39 @@ class SqlLimits:
         among, given = one_of(self._connection, tasks.c.lane, lines)
         rows = self._connection.execute(query.where(among).order_by(*order).limit(limit), given)
         return [Holder(*row) for row in rows]
+
+    def kept(self, shards: Collection[int] | None = None) -> Sequence[KeptLimit]:
+        ours = () if shards is None else (kept_limits.c.shard.in_(sorted(shards)),)
+        query = select(kept_limits).where(*ours).order_by(kept_limits.c.at)
+        return [KeptLimit(*row) for row in self._connection.execute(query)]
+
+    def holds(self) -> Sequence[Hold]:
+        return [Hold(*row) for row in self._connection.execute(_HOLDS)]
+
+    def hold(self, hold: Hold) -> None:
+        self._connection.execute(insert(holds), hold._asdict())
+
+    def release(self, hold: str) -> None:
+        self._connection.execute(delete(holds).where(holds.c.id == hold))
+
+    def buckets(self, names: Collection[str]) -> Mapping[str, Bucket]:
+        among, given = one_of(self._connection, buckets.c.name, names)
+        return {row.name: Bucket(*row) for row in self._connection.execute(select(buckets).where(among), given)}
+
+    def keep_buckets(self, rows: Sequence[Bucket], /) -> None:
+        if rows:
+            among, given = one_of(self._connection, buckets.c.name, [row.name for row in rows])
+            self._connection.execute(delete(buckets).where(among), given)
+            self._connection.execute(insert(buckets), [row._asdict() for row in rows])
+
+    def charges(self, since: datetime | None = None, *, but: str = "") -> Sequence[Charge]:
+        query = select(charges).where(charges.c.scheduler != but, *(() if since is None else (charges.c.at >= since,)))
+        return [Charge(*row) for row in self._connection.execute(query)]
+
+    def forget(self, now: datetime, charged_before: datetime) -> None:
+        self.turn()
+        self._connection.execute(delete(buckets).where(buckets.c.full_at < now))
+        self._connection.execute(delete(charges).where(charges.c.at < charged_before))
 
     def turn(self) -> None:
         self._connection.execute(select(deployment).with_for_update())  # SQLite has one writer anyway
@@ -80,3 +127,7 @@ class SqlLimits:
     def of(self, scheduler: str) -> Mapping[str, Portion]:
         query = select(portions.c.name, *_PORTION).where(portions.c.scheduler == scheduler)
         return {name: Portion(*portion) for name, *portion in self._connection.execute(query)}
+
+
+def _rate(row: Row[Any]) -> StartRate | None:
+    return StartRate(row.starts, row.per_s, row.burst) if row.starts and row.per_s and row.burst else None

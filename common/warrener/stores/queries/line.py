@@ -18,7 +18,7 @@ from functools import lru_cache
 
 from sqlalchemy import BigInteger, ColumnElement, Integer, Text, TextClause, TextualSelect, bindparam, text
 
-from warrener.rules.ordering import BOTTOM, STEP
+from warrener.rules.ordering import BOTTOM, MOST_LIFTS, STEP
 from warrener.stores.tables import AGEING, to_microseconds
 
 _ORDER = "level, deadline_at, minus_path_s, ready_at, run, n"
@@ -90,8 +90,8 @@ def lift(dialect: str, shards: tuple[int, ...]) -> TextClause:
     row = "ctid" if dialect == "postgresql" else "rowid"
     # With a plus the shard cannot tempt SQLite to another index.
     due = (
-        f"SELECT {row} FROM tasks WHERE state = 'ready' AND level > 0 AND {AGEING} <= :before"
-        f" AND +shard IN ({', '.join(map(str, shards))}) ORDER BY {AGEING} LIMIT :limit"
+        f"SELECT {row} FROM tasks WHERE state = 'ready' AND level > 0 AND priority + level > {BOTTOM - MOST_LIFTS}"
+        f" AND {AGEING} <= :before AND +shard IN ({', '.join(map(str, shards))}) ORDER BY {AGEING} LIMIT :limit"
     )
     # Rows are found by their place: a join by key is planned anew, and badly, while statistics are young.
     found = f"ctid = ANY(ARRAY({due}))" if dialect == "postgresql" else f"rowid IN ({due})"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from dataclasses import asdict
 
 from sqlalchemy import Connection, delete, insert, select
 
@@ -21,14 +22,11 @@ class SqlRestraints:
 
     def drains(self) -> Sequence[Drain]:
         rows = self._connection.execute(select(drains).order_by(drains.c.what, drains.c.name))
-        return [Drain(row.what, row.name, row.by, row.reason, row.at) for row in rows]
+        return [Drain(**row) for row in rows.mappings()]
 
     def drain(self, drain: Drain) -> None:
         self.undrain(drain.what, drain.name)
-        self._connection.execute(
-            insert(drains),
-            {"what": drain.what, "name": drain.name, "by": drain.by, "reason": drain.reason, "at": drain.at},
-        )
+        self._connection.execute(insert(drains), asdict(drain))
 
     def undrain(self, what: str, name: str) -> bool:
         gone = delete(drains).where(drains.c.what == what, drains.c.name == name)

@@ -7,7 +7,7 @@ from dataclasses import fields
 from functools import lru_cache
 from typing import Any
 
-from sqlalchemy import Connection, Integer, Row, Select, Text, and_, bindparam, case, func, select, text
+from sqlalchemy import Connection, Integer, Row, Select, Text, and_, bindparam, case, func, select
 
 from warrener.ids import RunId, RunKey, TaskRef
 from warrener.runs import RunState, ending, move_run
@@ -16,10 +16,17 @@ from warrener.stores.queries.intents import is_wanted
 from warrener.stores.queries.search import MOST_RUNS, MOST_TASKS, candidates, conditions_of
 from warrener.stores.queries.shards import among, owned
 from warrener.stores.rows import Rows, texts
-from warrener.stores.tables import marks, runs, workflows
+from warrener.stores.tables import IS_ACCEPTED, IS_CONCURRENT, marks, runs, workflows
 
 _NAMES = tuple(field.name for field in fields(RunRow) if field.init)
 _COLUMNS = tuple(runs.c[name] for name in _NAMES)
+_CONCURRENT = [
+    select(*_COLUMNS)
+    .where(IS_CONCURRENT, runs.c.concurrency == bindparam("key"), runs.c.blocked == blocked)
+    .order_by(runs.c.accepted_at, runs.c.id)
+    .limit(bindparam("limit", type_=Integer()))
+    for blocked in (False, True, None)
+]
 _LONG_DEFINITION = 256 * 1024
 """A longer definition is not read with accepted runs, because planning such a run takes too long for a tick."""
 _MOST_DEFINITIONS = 8 * 1024 * 1024
@@ -46,8 +53,16 @@ class SqlRuns:
         return [(_run(row), row.definition) for row in rows]
 
     def count_accepted(self, most: int) -> int:
-        some = select(runs.c.shard).where(text("runs.state = 'accepted'")).limit(most)  # as the index `runs_accepted`
+        some = select(runs.c.shard).where(IS_ACCEPTED).limit(most)  # as the index `runs_accepted`
         return self._connection.scalar(select(func.count()).select_from(some.subquery())) or 0
+
+    def concurrent(self, key: str, limit: int) -> Sequence[RunRow]:
+        given = {"key": key, "limit": limit}
+        return [_run(row) for query in _CONCURRENT for row in self._connection.execute(query, given)]
+
+    def open_by_owner(self) -> dict[str, int]:
+        query = select(runs.c.owner, func.count()).where(runs.c.finished_at.is_(None), runs.c.parent.is_(None))
+        return {row[0]: row[1] for row in self._connection.execute(query.group_by(runs.c.owner))}
 
     def load(self, ids: Collection[RunId]) -> dict[RunId, RunRow]:
         if not ids:
@@ -167,7 +182,7 @@ def _accepted(dialect: str, shards: tuple[int, ...]) -> Select[Any]:
     """Select accepted runs with their definitions, as long as these are short enough; runs at every look."""
     found = (
         select(*_COLUMNS)
-        .where(text("runs.state = 'accepted'"), among(runs.c.shard, shards))
+        .where(IS_ACCEPTED, among(runs.c.shard, shards))
         .order_by(runs.c.id)  # as the index `runs_accepted`
         .limit(bindparam("limit", type_=Integer()))
         .subquery()

@@ -23,10 +23,12 @@ from sqlalchemy import (
     or_,
     select,
     text,
+    tuple_,
 )
 
-from warrener.ids import RunId, TaskRef
+from warrener.ids import RunId, TaskRef, WorkerName
 from warrener.lanes import Lane
+from warrener.rules.ordering import Turn
 from warrener.states import FINAL, State
 from warrener.store.tasks import HEAVY, AttemptRow, Count, LastChange, TaskFilter, TaskRow, UsageRow
 from warrener.stores.queries import line
@@ -45,6 +47,7 @@ from warrener.stores.tables import (
     to_microseconds,
     usage,
 )
+from warrener.stores.tables import shards as all_shards
 from warrener.workflows.fields.policy import policy_of
 
 _NAMES = tuple(field.name for field in fields(TaskRow) if field.init)
@@ -188,6 +191,12 @@ class SqlTasks:
     def lines_of_run(self, run: RunId) -> set[Lane]:
         return set(self._connection.scalars(select(tasks.c.lane).where(tasks.c.run == run).distinct()))
 
+    def first_together(self, run: RunId) -> WorkerName | None:
+        says = tasks.c.policy.contains('"together":{'), ~tasks.c.policy.contains('"together":{"with"')
+        done = tasks.c.run == run, tasks.c.state == State.SUCCEEDED, tasks.c.worker.is_not(None)
+        found: WorkerName | None = self._connection.scalar(select(tasks.c.worker).where(*done, *says).limit(1))
+        return found
+
     def numbers_by_name(self, run: RunId, names: Collection[str]) -> dict[str, int]:
         query = select(tasks.c.name, tasks.c.n).where(tasks.c.run == run, tasks.c.name.in_(sorted(names)))
         if any("[" in name for name in names):  # only items are replaced, and ticks ask for other tasks
@@ -230,6 +239,16 @@ class SqlTasks:
             return []
         query = line.first(self._connection.dialect.name, owned(shards), _LIGHT)
         return self._read(self._connection.execute(query, {"lane": lane, "limit": limit}))
+
+    def ahead(self, row: TaskRow, most: int) -> int:
+        turn = tuple_(*(tasks.c[name] for name in Turn._fields)) < tuple(getattr(row, name) for name in Turn._fields)
+        same = IS_READY, tasks.c.shard.in_(select(all_shards.c.shard)), tasks.c.lane == row.line
+        some = select(tasks.c.n).where(*same, turn).limit(most)
+        return self._connection.scalar(select(func.count()).select_from(some.subquery())) or 0
+
+    def at_workers(self, workers: Collection[str]) -> Sequence[TaskRow]:
+        theirs, given = one_of(self._connection, tasks.c.worker, workers)
+        return self._read(self._connection.execute(select(*_LISTED).where(IS_IN_FLIGHT, theirs), given))
 
     def ready_lanes(self, shards: Collection[int]) -> Sequence[Lane]:
         return list(self._connection.scalars(line.lanes(owned(shards)))) if shards else []

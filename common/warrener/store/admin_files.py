@@ -1,4 +1,4 @@
-"""The targets file of a deployment, in all of its versions of late."""
+"""The files that admins apply, in all of their versions of late: the targets file and the scheduling file."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from typing import Protocol
 
 
 @dataclass(frozen=True, slots=True)
-class TargetsRow:
-    """A version of the targets file. `text` is JSON; `by` is who has applied it."""
+class FileVersion:
+    """A version of a file. `text` is JSON; `by` is who has applied it."""
 
     version: int
     text: str
@@ -17,17 +17,17 @@ class TargetsRow:
     at: datetime
 
 
-class TargetsFiles(Protocol):
-    """The versions of the targets file. They count from 1."""
+class AdminFile(Protocol):
+    """The versions of one file. They count from 1."""
 
     def version(self) -> int:
         """Return the newest version; 0 if there never was a file."""
         ...
 
-    def newest(self) -> TargetsRow | None:
+    def newest(self) -> FileVersion | None:
         """Return the file that holds now."""
         ...
 
-    def add(self, row: TargetsRow) -> None:
+    def add(self, row: FileVersion) -> None:
         """Let a new version hold; raises StoreRefused if there is one of this number. Very old ones are removed."""
         ...

@@ -1,0 +1,33 @@
+"""The versions of the files that admins apply."""
+
+from __future__ import annotations
+
+from sqlalchemy import Connection, Table, delete, func, insert, select
+
+from warrener.store.admin_files import FileVersion
+
+_KEPT = 100
+"""How many versions are kept."""
+
+
+class SqlAdminFile:
+    """Queries over `targets`, or over `scheduling`."""
+
+    def __init__(self, connection: Connection, table: Table) -> None:
+        self._connection, self._table = connection, table
+
+    def version(self) -> int:
+        newest: int = self._connection.execute(select(func.coalesce(func.max(self._table.c.version), 0))).scalar_one()
+        return newest
+
+    def newest(self) -> FileVersion | None:
+        row = self._connection.execute(
+            select(self._table).order_by(self._table.c.version.desc()).limit(1)
+        ).one_or_none()
+        return None if row is None else FileVersion(row.version, row.text, row.by, row.at)
+
+    def add(self, row: FileVersion) -> None:
+        self._connection.execute(
+            insert(self._table), {"version": row.version, "text": row.text, "by": row.by, "at": row.at}
+        )
+        self._connection.execute(delete(self._table).where(self._table.c.version <= row.version - _KEPT))
