@@ -5,7 +5,7 @@ the app `plots`, and `worker.w1` that of one worker. Where owners have accounts 
 jobs for the account `ada`.
 
 Ready tasks with the same limits stand in a line of their own: `licence@job` has the jobs with the limit `licence`.
-So do those that name a site: `job/west`.
+So do those that name a site, `job/west`, and those with a profile, `job?p9` (`warrener.rules.profiles`).
 """
 
 from __future__ import annotations
@@ -86,24 +86,30 @@ def is_of_worker(lane: str) -> bool:
     return lane.startswith(_WORKER)
 
 
-def line_of(lane: Lane, limits: str, site: str = "") -> Lane:
-    """Return the line of a lane in which tasks with these limits, and this site, stand while they are ready."""
+def line_of(lane: Lane, limits: str, site: str = "", profile: str = "") -> Lane:
+    """Return the line of a lane in which tasks with these limits, this site and this profile stand while ready."""
     lane = Lane(f"{lane}/{site}") if site else lane
+    lane = Lane(f"{lane}?{profile}") if profile else lane
     return Lane(f"{limits}@{lane}") if limits else lane
 
 
 @lru_cache(maxsize=4096)
 def lane_in(line: Lane) -> Lane:
     """Return the lane of a line."""
-    return Lane(line.rpartition("@")[2].partition("/")[0])
+    return Lane(line.rpartition("@")[2].partition("?")[0].partition("/")[0])
 
 
 @lru_cache(maxsize=4096)
 def site_in(line: str) -> str:
     """Return the site that all tasks in a line name; empty for none."""
-    return line.rpartition("@")[2].partition("/")[2]
+    return line.rpartition("@")[2].partition("?")[0].partition("/")[2]
 
 
 def limits_in(line: str) -> str:
     """Return the limits of all tasks in a line; empty for none."""
     return line.rpartition("@")[0]
+
+
+def profile_in(line: str) -> str:
+    """Return the profile of all tasks in a line; empty for plain ones."""
+    return line.partition("?")[2]

@@ -3,6 +3,7 @@
 <root>/runs/<run>/                  the working folder of a run: staged files, results; jobs run here
 <root>/runs/<project>/<run>/        the same in other projects than `default`
 <root>/envs/<digest>/               environments, read-only once built
+<root>/recipes/<key>                a link to the environment of a recipe; workers announce these keys
 <root>/attempts/<run>-<n>-<attempt>/ what a target keeps about a job that it runs; the job is not told of it
 <root>/batches/<batch>/             the attempts that were submitted to a batch system at once
 <root>/keepers/<worker>/            which of several workers with this name acts; jobs of batch systems look at it
@@ -69,6 +70,10 @@ class Site:
     @property
     def environments(self) -> Path:
         return self.root / "envs"
+
+    @property
+    def recipes(self) -> Path:
+        return self.root / "recipes"
 
     @property
     def printed(self) -> Path:

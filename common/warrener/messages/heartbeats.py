@@ -23,8 +23,13 @@ from warrener.messages.wire import (
     Token,
     WorkerText,
 )
+from warrener.rules.placing.amounts import UNCOUNTED, Amounts
 from warrener.values.bounds import Count, Load, Serial, Storable, Word
 
+Dedication = Annotated[str, StringConstraints(pattern=r"^(class|owner|project)=[a-z0-9-]{1,64}$")]
+CacheKey = Annotated[str, StringConstraints(max_length=16)]
+MOST_DEDICATIONS = 16
+MOST_CACHED = 200
 MOST_BESIDE = 100
 MOST_ENDED = 100
 """The most earlier lives that one heartbeat names."""
@@ -72,12 +77,27 @@ class Attributes(Part):
     labels: dict[Word, Word] = Field(default_factory=dict, max_length=100)
     targets: list[Word] = Field(default_factory=list, max_length=100)
     """Where its jobs can run."""
+    gpu_model: Word = ""
+    gpu_memory_mib: int = Field(default=0, ge=0, le=2**40)
+    """That of its smallest GPU."""
+    disk_mib: int = Field(default=0, ge=0, le=2**44)
+    """The size of the file system of its site."""
+    warrener: str = Field(default="", max_length=50)
+    build: Word = ""
 
     @property
     def digest(self) -> str:
         """Return 40 bits of a hash: equal attributes have equal ones."""
-        text = json.dumps(self.model_dump(), sort_keys=True).encode()
+        later = None if self.warrener else {"gpu_model", "gpu_memory_mib", "disk_mib", "warrener", "build"}
+        text = json.dumps(self.model_dump(exclude=later), sort_keys=True).encode()  # earlier releases lack these
         return base64.b32encode(hashlib.blake2b(text, digest_size=5).digest()).decode().lower()
+
+
+def resources_of(has: Attributes | None, *, is_elsewhere: bool) -> Amounts:
+    """Return the resources of a worker without its slots. Nobody counts those of a cluster, or of another host."""
+    if is_elsewhere or has is None or not has.cores:
+        return UNCOUNTED
+    return Amounts(0, has.cores * 1000, has.memory_mib, has.gpus)
 
 
 class LostLane(Part):
@@ -130,6 +150,13 @@ class Heartbeat(Body):
     """The hosts of workers with the same name that stand by."""
     lost: list[LostLane] = Field(default_factory=list, max_length=100)
     """Lanes of this worker whose queue was missing when it took orders from them."""
+    dedicated: list[Dedication] = Field(default_factory=list, max_length=MOST_DEDICATIONS)
+    """The only classes, owners or projects whose tasks it does; it then takes orders from its own lane alone."""
+    disk_free_mib: int | None = Field(default=None, ge=0, le=2**44)
+    cached: dict[CacheKey, Annotated[int, Field(ge=0, le=3_600_000)]] = Field(
+        default_factory=dict, max_length=MOST_CACHED
+    )
+    """The environments or staged files at its site, each with the milliseconds that getting it again would take."""
 
     def brief(self) -> Heartbeat:
         """Return the facts about the worker alone: the lists of each worker may have thousands of items."""

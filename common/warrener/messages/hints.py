@@ -12,6 +12,7 @@ from warrener.messages.wire import (
     Body,
     NameText,
     Part,
+    RunIdText,
     WorkerText,
 )
 from warrener.values.bounds import LARGEST, Count, Seconds, Sentence, Word
@@ -36,8 +37,22 @@ class Wake(Body):
     shards: list[Annotated[int, Field(ge=0, le=MAX_SHARDS - 1)]] = Field(max_length=MAX_SHARDS)
 
 
+_Amount = Annotated[int, Field(ge=0, le=2**50)]
+TakenRoom = Annotated[list[_Amount], Field(min_length=4, max_length=4)]
+"""Slots, thousandths of a core, mebibytes of memory, and GPUs."""
+
+
+class Reserved(Part):
+    """A reservation: its task starts within so many seconds, if that is known, and leaves `spare` room to others."""
+
+    run: RunIdText
+    n: Count
+    within_s: Seconds | None = None
+    spare: TakenRoom
+
+
 class LaneDemand(Part):
-    """A scheduler's demand for one lane: its slots in flight, and its ready tasks."""
+    """A scheduler's demand for one lane: its slots in flight, and its ready tasks that are not blocked."""
 
     in_flight: Count
     ready: Count
@@ -51,6 +66,10 @@ class LaneDemand(Part):
     """How long the oldest ready task has waited."""
     mean_s: Seconds = 0.0
     """How long its tasks run, on average of late; 0 if unknown."""
+    weight: float = Field(default=0.0, ge=0, le=1e12, allow_inf_nan=False)
+    """The sum of the weights of the owners or projects with such tasks; 0 without fair shares."""
+    method: Word = ""
+    """How its tasks were placed when that was last needed: `greedy`, `flow` or `search`."""
 
     @property
     def total(self) -> int:
@@ -79,6 +98,13 @@ class Demand(Body):
     """By worker: the slots that its tasks take or have reserved."""
     slots: dict[Word, Count] = Field(default_factory=dict, max_length=MOST_NAMED)
     """By lane: the slots of the workers that this scheduler hears."""
+    resources: dict[WorkerText, TakenRoom] = Field(default_factory=dict, max_length=MOST_NAMED)
+    """By worker: the resources that its jobs take, without their slots."""
+    reserved: dict[WorkerText, Reserved] = Field(default_factory=dict, max_length=MOST_NAMED)
+    speeds: dict[WorkerText, Annotated[float, Field(ge=0.1, le=10, allow_inf_nan=False)]] = Field(
+        default_factory=dict, max_length=MOST_NAMED
+    )
+    """By worker: the speed of its host, if that is not 1."""
 
 
 class Elastic(Body):

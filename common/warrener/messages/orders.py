@@ -59,6 +59,8 @@ class Order(AttemptPart):
     """How far the attempt before was, by its own words: a line as `warrener.rules.progress` reads it."""
     run_site: RunSite | None = None
     """No scheduler writes it: the worker keeps that of the grant here."""
+    gpus: list[Word] | None = Field(default=None, max_length=1_000)
+    """No scheduler writes it: the devices that the worker has given it, if the worker has any."""
 
 
 class Orders(Body):

@@ -6,6 +6,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
+from warrener.ids import DEFAULT_PROJECT
 from warrener.messages.wire import (
     MOST_TAGS,
     Body,
@@ -13,6 +14,7 @@ from warrener.messages.wire import (
     NameText,
     NoteText,
     Part,
+    ProjectText,
     RunIdText,
     TagText,
 )
@@ -33,6 +35,8 @@ class RunRequest(Part):
     logical_time: Instant | None = None
     tags: list[TagText] = Field(default_factory=list, max_length=MOST_TAGS)
     note: NoteText = ""
+    task_class: NameText | None = None
+    """The class of all its tasks."""
 
 
 class Submit(Body):
@@ -40,6 +44,7 @@ class Submit(Body):
 
     kind: Literal["submit/1"] = "submit/1"
     owner: NameText
+    project: ProjectText = DEFAULT_PROJECT
     workflow: dict[str, Json]
     runs: list[RunRequest] = Field(min_length=1, max_length=MOST_RUNS)
 

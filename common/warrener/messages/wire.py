@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Annotated, Any, ClassVar, TypeVar
 
-from pydantic import BaseModel, ConfigDict, Field, StringConstraints, ValidationError
+from pydantic import AfterValidator, BaseModel, ConfigDict, Field, StringConstraints, ValidationError
 
 from warrener.broker import MAX_BODY_BYTES
 from warrener.errors import InvalidMessage
-from warrener.ids import DEFAULT_PROJECT, AttemptRef, BootId, RunId, TaskRef, WorkerName
+from warrener.ids import DEFAULT_PROJECT, AttemptRef, BootId, RunId, TaskRef, WorkerName, is_project_name
 from warrener.values.bounds import LARGEST, Count, Storable, Word
 from warrener.values.instants import Instant
 from warrener.values.problems import in_words
@@ -29,6 +29,15 @@ MOST_TOLD = 10_000
 """The most grants, or refusals, receipts and so on, of one answer."""
 MOST_HELD = 5_000
 """The most attempts that one heartbeat lists; a worker that holds more sends several."""
+
+
+def _project(name: str) -> str:
+    if not is_project_name(name):
+        raise ValueError("it looks like the id of a run; give the project another name")
+    return name
+
+
+ProjectText = Annotated[NameText, AfterValidator(_project)]
 
 
 class Part(BaseModel):

@@ -6,15 +6,16 @@ import os
 import re
 import shlex
 from datetime import timedelta
-from typing import Literal
+from typing import Annotated, Literal
 
-from pydantic import Field, ValidationInfo, field_validator
+from pydantic import BeforeValidator, Field, ValidationInfo, field_validator
 
 from warrener.ids import is_name
 from warrener.lanes import HERE, is_target_name, with_account
 from warrener.rules.retries import PositiveDuration
 from warrener.settings.common import CommonSettings
 from warrener.settings.texts import Listed, Name
+from warrener.values.sizes import read_size
 
 _FOLDER_ON_A_HOST = re.compile(r"ssh://([A-Za-z0-9._-]+@)?[A-Za-z0-9._-]+(:(?P<port>[0-9]{1,5}))?/(?!~)\S+")
 
@@ -55,10 +56,20 @@ class WorkerSettings(CommonSettings):
     software: Listed = (
         "apptainer", "docker", "gcc", "git", "mpirun", "nvidia-smi", "podman", "python3", "R", "sbatch", "ssh",
     )  # fmt: skip
-    """Programs, separated by commas, that a worker looks for on its PATH; `warrener workers NAME` shows those that it
-    has."""
+    """Programs, separated by commas, that a worker looks for on its PATH and among the modules of MODULEPATH;
+    `warrener workers NAME` shows those that it has."""
     labels: Listed = ()
-    """Labels of a worker's host, separated by commas: `ssd`, `rack=a3`."""
+    """Labels of a worker's host, separated by commas: `ssd`, `rack=a3`. Tasks can require them."""
+    build: str = Field(default="", max_length=100)
+    """The build of this worker's own code, such as a commit. Tasks can require it."""
+    dedicated: Listed = ()
+    """The only tasks that this worker does, separated by commas: `class=urgent`, `owner=ada`, `project=nisar`."""
+    cpus: int = Field(default=0, ge=0, le=100_000)
+    """The cores that the jobs of this worker may ask for together; 0: those of its host. More: jobs share cores."""
+    memory: Annotated[int, BeforeValidator(lambda size: read_size(str(size))), Field(le=2**59)] = 0
+    """The memory that the jobs of this worker may ask for together; 0: that of its host. More: the host may swap."""
+    gpus: Listed = ()
+    """The GPUs that this worker gives to its jobs, by number or UUID, separated by commas; default: all of them."""
     honour_load: bool = True
     """Whether a worker keeps slots empty while its host is busy with other things, or short of memory."""
     load_from: float = Field(default=3.0, ge=0.5, le=1000)
@@ -90,6 +101,21 @@ class WorkerSettings(CommonSettings):
         if len(urls) < len(ways) or not all(is_name(name) and _is_on_a_host(url) for name, url in urls.items()):
             raise ValueError("write SITE=ssh://USER@HOST/FOLDER once for each site, with its WARRENER_SITE_ROOT")
         return ways
+
+    @field_validator("dedicated")
+    @classmethod
+    def _are_dedications(cls, words: tuple[str, ...]) -> tuple[str, ...]:
+        pairs = [word.partition("=")[::2] for word in words]
+        if pairs[16:] or not all(what in ("class", "owner", "project") and is_name(name) for what, name in pairs):
+            raise ValueError("write up to 16 of class=NAME, owner=NAME and project=NAME")
+        return words
+
+    @field_validator("gpus")
+    @classmethod
+    def _are_devices(cls, names: tuple[str, ...]) -> tuple[str, ...]:
+        if len({*names}) < len(names) or not all(re.fullmatch(r"[0-9]{1,3}|(GPU|MIG)-\S{1,80}", one) for one in names):
+            raise ValueError("name each device once, as in CUDA_VISIBLE_DEVICES: 0,1")
+        return names
 
     @field_validator("target")
     @classmethod

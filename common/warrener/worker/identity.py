@@ -31,11 +31,12 @@ class Identity:
     member: str | None = None
     outlives: bool = False
     """Whether its jobs go on without it, and without a lease."""
+    dedicated: tuple[str, ...] = ()
 
     @property
     def lanes(self) -> list[str]:
-        """The lanes whose orders it takes, its own last."""
-        return [*lanes.of_kind(self.kind, self.apps), lanes.of_worker(self.name)]
+        """The lanes whose orders it takes, its own last; a dedicated one shares none."""
+        return [*(() if self.dedicated else lanes.of_kind(self.kind, self.apps)), lanes.of_worker(self.name)]
 
 
 def as_sent(reached: Reached | None) -> Progress | None:

@@ -17,6 +17,7 @@ from warrener.worker.identity import Identity
 from warrener.worker.keeper import Keeper
 from warrener.worker.kept.spool import Kept
 from warrener.worker.post import Post
+from warrener.worker.stock import Stock
 
 DEFAULT_LEASE_S = 30.0
 
@@ -41,6 +42,7 @@ class World:
     look_at_host: Callable[[], Sample | None] = lambda: None
     keeper: Keeper | None = None
     """Holds the name of a worker that others could replace."""
+    stock: Stock | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,6 +6,7 @@ import asyncio
 import os
 from collections.abc import Coroutine, Sequence
 from contextlib import nullcontext
+from pathlib import Path
 from random import SystemRandom
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -21,9 +22,10 @@ from warrener.gossip import Gossip
 from warrener.gossips import open_gossip
 from warrener.ids import WorkerName, new_boot_id
 from warrener.kinds import Kind
-from warrener.messages.heartbeats import Attributes
+from warrener.messages.heartbeats import Attributes, resources_of
 from warrener.messages.keys import read_verifier
 from warrener.performer import Outliving, Performer
+from warrener.rules.placing.amounts import MIB
 from warrener.runtime.serve import end_after
 from warrener.runtime.watched import watched
 from warrener.settings import Settings
@@ -31,8 +33,9 @@ from warrener.settings.common import CommonSettings
 from warrener.settings.live import live
 from warrener.settings.site import SiteSettings
 from warrener.settings.worker import WorkerSettings
-from warrener.worker.host.attributes import attributes_of_host
+from warrener.worker.host.attributes import attributes_of_host, gpu_devices
 from warrener.worker.host.beacon import Beacon
+from warrener.worker.host.cached import watch_site
 from warrener.worker.host.drain_signal import drained_by_signal
 from warrener.worker.host.housekeeper import Housekeeper
 from warrener.worker.host.load import LoadThresholds
@@ -43,6 +46,7 @@ from warrener.worker.kept.one_life import one_life
 from warrener.worker.life import Manners, World
 from warrener.worker.service import WorkerService
 from warrener.worker.several import Several
+from warrener.worker.stock import Stock
 
 if TYPE_CHECKING:
     from warrener.targets.remote.channel import Connect
@@ -112,11 +116,13 @@ async def _run_worker(  # noqa: PLR0917 - as above
         who = Identity(
             name, new_boot_id(clock.now(), rng), performer.kind, tuple(apps), site, slots, settings.host,
             await _member(gossip), outlives=isinstance(performer, Outliving) and not performer.leased,
+            dedicated=settings.dedicated,
         )  # fmt: skip
+        attributes = await asyncio.to_thread(_attributes, settings, performer.kind, site.root)
         world = World(
-            connection, verifier, clock, rng, attributes=_attributes(settings, performer.kind), load=host_load,
+            connection, verifier, clock, rng, attributes=attributes, load=host_load,
             look_at_host=look_at_host, spool=keeper.spool(site.spool(name)) if keeper else None,
-            keeper=keeper,
+            keeper=keeper, stock=_stock(who, attributes, settings),
         )  # fmt: skip
         service = WorkerService(performer, who, world, _manners(settings, most_slots, is_elsewhere=who.outlives))
         beside_work = _begin_beside(settings, service, world, gossip, away)
@@ -149,7 +155,7 @@ def _begin_beside(
             who.site, who.name, broker=world.broker, verifier=world.verifier, rng=world.rng,
             keep=lambda: live(settings).keep_folders,
         )  # fmt: skip
-        works.append(housekeeper.run())
+        works += [housekeeper.run(), watch_site(who.site, who.kind, service.heartbeats.has_at_site)]
         if away.cleaner is not None:
             works.append(housekeeper.run(away.cleaner))
     return [asyncio.create_task(work) for work in works]
@@ -180,9 +186,21 @@ def host_load() -> float:
     return os.getloadavg()[0] / (os.cpu_count() or 1)
 
 
-def _attributes(settings: WorkerSettings, kind: Kind) -> Attributes:
+def _attributes(settings: WorkerSettings, kind: Kind, folder: Path) -> Attributes:
+    """Return the attributes of this host, and those that the settings say instead."""
     targets = ("local",) if kind is Kind.JOB else ()
-    return attributes_of_host(software=settings.software, labels=settings.labels, targets=targets)
+    found = attributes_of_host(software=settings.software, labels=settings.labels, targets=targets, folder=folder)
+    said = {
+        "cores": settings.cpus, "memory_mib": settings.memory // MIB, "gpus": len(settings.gpus),
+        "build": settings.build,
+    }  # fmt: skip
+    return found.model_copy(update={name: value for name, value in said.items() if value})
+
+
+def _stock(who: Identity, attributes: Attributes, settings: WorkerSettings) -> Stock | None:
+    if who.kind is not Kind.JOB or who.outlives:
+        return None
+    return Stock(resources_of(attributes, is_elsewhere=False), settings.gpus or gpu_devices())
 
 
 async def _member(gossip: Gossip) -> str | None:

@@ -52,7 +52,7 @@ class WorkerService:
         self.up = asyncio.Event()
         """Set once orders are taken."""
         self._broker, self._load, self._grace_s = world.broker, world.load, manners.grace_s
-        self.slots = Slots(who.slots, manners.most_slots)
+        self.slots = Slots(who.slots, manners.most_slots, world.stock)
         self._printer = Printer(life)
         self._lives = Lives(who, kept)
         self._restraint = Restraint(

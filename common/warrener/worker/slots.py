@@ -9,15 +9,17 @@ from collections.abc import Callable, Iterable
 from warrener.broker import MAX_PRIORITY
 from warrener.messages.orders import Order
 from warrener.worker.attempt import Bundle, WaitingOrder
+from warrener.worker.stock import Stock
 
 
 class Slots:
     """The taken slots of a worker, and the waiting orders.
 
-    `most`: the most slots it may ever have (see `warrener.worker.several`).
+    `most`: the most slots it may ever have (see `warrener.worker.several`). `stock`: the resources of jobs.
     """
 
-    def __init__(self, count: int, most: int | None = None) -> None:
+    def __init__(self, count: int, most: int | None = None, stock: Stock | None = None) -> None:
+        self._stock = stock
         self.count = count
         self.meant = count
         """The number of slots after enough attempts have ended; more slots come only from outside."""
@@ -69,10 +71,12 @@ class Slots:
                 line.popleft()
                 self._wanted -= need
                 continue
-            if need > self.open:
+            if need > self.open or (self._stock is not None and not self._stock.has(item.order)):
                 break
             line.popleft()
             self._wanted -= need
+            if self._stock is not None:
+                item = WaitingOrder(self._stock.with_gpus(item.order), item.bundle, item.ref)
             self.take(item.order)
             item.bundle.begun = True
             return item
@@ -110,10 +114,14 @@ class Slots:
 
     def take(self, order: Order) -> None:
         self.free -= self._need(order)
+        if self._stock is not None:
+            self._stock.take(order)
         self.note_room()
 
     def release(self, order: Order) -> None:
         self.free += self._need(order)
+        if self._stock is not None:
+            self._stock.release(order)
         self.freed()
         self.note_room()
 

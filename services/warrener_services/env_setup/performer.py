@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping
 
 from warrener.environment import Environment
 from warrener.errors import Cause, TaskFailed
 from warrener.kinds import Kind
 from warrener.performer import Assignment
+from warrener.rules.placing.cached import cache_keys
 from warrener.values.json_text import Json
+from warrener.worker.host.cached import note_environment
 from warrener.workflows.sections import EnvSection
 
 
@@ -28,6 +31,8 @@ class EnvPerformer:
             known = ", ".join(sorted(self._environments))
             raise TaskFailed(Cause.REFUSED, f"this worker has no environments of {manager!r}, only of: {known}")
         built = await environment.build(section, log=assignment.log, run=assignment.order.run)
+        (key,) = cache_keys(self.kind, assignment.order.body)
+        await asyncio.to_thread(note_environment, assignment.site, key, built.path)
         how = "reused" if built.reused else f"built in {built.seconds:.1f} s:"
         assignment.log("stdout", f"{how} {built.path}\n")
         return {

@@ -37,6 +37,8 @@ def make_job(order: Order, section: JobSection, folder: Path, base: Mapping[str,
         env |= {"VIRTUAL_ENV": home, "PATH": f"{home}/bin:{env['PATH']}"}
         env.pop("PYTHONHOME", None)
     own = {"WARRENER_RUN": order.run, "WARRENER_TASK": order.task_name, "WARRENER_ATTEMPT": str(order.attempt)}
+    if order.gpus is not None:
+        own |= {"CUDA_VISIBLE_DEVICES": ",".join(order.gpus), "CUDA_DEVICE_ORDER": "PCI_BUS_ID"}
     if order.progress:
         own["WARRENER_LAST_PROGRESS"] = order.progress
     if section.checkpoint is not None:

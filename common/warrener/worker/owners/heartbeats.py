@@ -11,6 +11,7 @@ from warrener.kinds import Kind
 from warrener.messages.heartbeats import MOST_ENDED, Attributes, EndedLife, Heartbeat, Held
 from warrener.messages.orders import Answers, Extension
 from warrener.messages.topology import CONTROL
+from warrener.worker.host.cached import AtSite
 from warrener.worker.host.restraint import Restraint
 from warrener.worker.identity import FIRST_NUMBERS, as_held, as_sent
 from warrener.worker.kept.lives import TOLD_BEATS, Lives
@@ -59,6 +60,7 @@ class Heartbeats:
         self.knows_all = False
         """Whether every attempt of earlier lives was found. If so, all attempts that are not listed have stopped."""
         self._describing = True
+        self._at_site = AtSite(None, {})
         self._lost_lanes = LostLanes(life.clock)
         self._seq = life.rng.randrange(FIRST_NUMBERS)  # random, so that no stranger can guess it
         self._named = 0
@@ -71,6 +73,12 @@ class Heartbeats:
     def has_beside(self, member: str | None) -> None:
         """Note which gossip member is beside this worker."""
         self.member = member
+
+    def has_at_site(self, found: AtSite) -> None:
+        """Note what the site has; schedulers hear at once of what it has cached."""
+        before, self._at_site = self._at_site, found
+        if before.cached != found.cached or (before.free_mib is None) != (found.free_mib is None):
+            self.answer_roll_call()
 
     def heed(self, extension: Extension) -> None:
         """Take the answer to a heartbeat."""
@@ -141,7 +149,8 @@ class Heartbeats:
             digest=self.digest, attributes=told.attributes if describing else None,
             lost=self._lost_lanes.told(), isolates=who.kind is Kind.CALL, outlives=who.outlives,
             unproved=who.outlives and self._lives.unproved, beside=list(self.beside()),
-            folder=self.site_folder,
+            folder=self.site_folder, dedicated=list(who.dedicated), cached=self._at_site.cached,
+            disk_free_mib=self._at_site.free_mib,
         )  # fmt: skip
         try:
             async with asyncio.timeout(self._interval_s()):
