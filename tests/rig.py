@@ -43,7 +43,7 @@ from warrener.values.json_text import compact
 from warrener.workflows.definition import Definition
 from warrener.workflows.submission import definition_row, make_run
 from warrener_services.scheduler.acts.flow import going_on, intents
-from warrener_services.scheduler.acts.portions import trade
+from warrener_services.scheduler.acts.portions import draw, trade
 from warrener_services.scheduler.engine import Effects, Engine
 from warrener_services.scheduler.tick.terms import Terms
 
@@ -265,6 +265,9 @@ class Rig:
             self.deliver(*effects.put_off)
         if effects.is_short:
             self.trade()
+        limits = self.engine.book.limits
+        if limits.to_draw(self.now) and limits.fill(self.do(lambda tx: draw(tx, limits, self.now))):
+            self.deliver()
         return effects
 
     def trade(self) -> None:
@@ -272,8 +275,7 @@ class Rig:
         limits, name = self.engine.book.limits, self.engine.book.peers.name
         asked = limits.asked()
         found = self.do(lambda tx: trade(tx, name, self.epochs, asked))
-        before, limits.caps = limits.caps, {one: cap for one, (cap, _) in found.items()}
-        if limits.caps != before:
+        if limits.cap({one: cap for one, (cap, _) in found.items()}):
             self.deliver()
 
     def _tick(self, tx: Transaction, deliveries: list[Delivery], sent: list[str]) -> tuple[Effects, Changes]:
@@ -451,7 +453,7 @@ def _check_ready(book: Any, rows: dict[TaskRef, TaskRow]) -> None:
     for ref, mine in book.ready.items():
         assert (mine.state, mine.level, mine.ready_at) == (State.READY, rows[ref].level, rows[ref].ready_at)
     for ref, row in rows.items():
-        window = book.windows[row.line]
+        window = book.lines.get(row.line).window
         assert (ref in window) == (ref in book.ready)
         assert ref in window or window._spilled
 

@@ -110,13 +110,15 @@ class Checks:
 
     def _check_limits(self, limited: list[TaskSeen]) -> None:
         """See that no more goes on under a name than its limit says."""
-        taken: Counter[str] = Counter()
+        taken, kept = Counter[str](), set[tuple[str, str]]()
         for task in limited:
             if (task.run, task.n) in self._damage.tasks:
                 continue  # a scheduler does not count a row that it has left aside
             for word in task.lane.split("@")[0].split(","):
-                name, _, weight = word.partition("*")
-                taken[name] += int(weight or 1)
+                name, _, weight = word.partition("!")[0].partition("*")
+                if not word.endswith("!run") or (task.run, name) not in kept:
+                    taken[name] += int(weight or 1)
+                kept.add((task.run, name))
         for name, number in taken.items():
             if number > LIMITS.get(name, LIMITS["seat:*"]):
                 self._violate(f"{number} of the limit {name} are taken")

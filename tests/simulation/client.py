@@ -27,7 +27,7 @@ from warrener.store.intents import What, Wish
 from warrener.store.restraints import Drain
 from warrener.values.json_text import compact
 from warrener.workflows.definition import Definition
-from warrener.workflows.submission import definition_row, make_run
+from warrener.workflows.submission import Planner, definition_row
 from warrener_services.gateway.accepting import checked
 from warrener_services.gateway.callers import HOLDER
 from warrener_services.gateway.gateway import Gateway
@@ -109,7 +109,9 @@ class Client:
             if known:
                 return known[RunKey(OWNER, key)].id
             request = RunRequest(key=key)
-            row = make_run(OWNER, definition, request, now=self._now(), shards=self._shards, rng=self._rng)
+            row = Planner(definition).run(
+                OWNER, request, now=self._now(), shards=self._shards, rng=self._rng, project="default"
+            )
             tx.write(Changes(definitions=[definition_row(definition, self._now())], new_runs=[row]))
             return row.id
 

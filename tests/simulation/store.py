@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import sqlite3
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
@@ -24,7 +25,8 @@ T = TypeVar("T")
 BEGIN = datetime(2026, 1, 1, tzinfo=UTC)
 
 
-LIMITS = {"tape": 1, "seat:*": 3}
+LIMITS = {"tape": 1, "seat:*": 3, "api": 9}
+_SCHEDULING = {"shares": {}, "classes": {"quick": {"priority": 8, "reserve": {"stage": 1}}}, "max_pass": "5s"}
 
 
 class Disk:
@@ -40,9 +42,11 @@ class Disk:
         """Whether a transaction is open. All use one connection, so none may be kept waiting within it."""
 
     def set_limits(self) -> None:
-        """Let the work of a simulation have its limits."""
+        """Let the work of a simulation have its limits, classes and shares."""
         rows = [(name, most, "tester", "", 0) for name, most in LIMITS.items()]
-        self.connection.executemany("INSERT INTO limits VALUES (?, ?, ?, ?, ?)", rows)
+        self.connection.executemany("INSERT INTO limits (name, most, by, reason, at) VALUES (?, ?, ?, ?, ?)", rows)
+        self.connection.execute("UPDATE limits SET starts = 1, per_s = 1, burst = 1 WHERE name = 'api'")
+        self.connection.execute("INSERT INTO scheduling VALUES (1, ?, 'tester', 0)", [json.dumps(_SCHEDULING)])
         self.connection.commit()
 
     def close(self) -> None:

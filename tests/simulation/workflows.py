@@ -10,6 +10,10 @@ from simulation.work import CONTINUE_EXIT, FAILING_EXIT
 from warrener.errors import InvalidWorkflow
 from warrener.workflows.definition import Definition
 
+_PLACED = (
+    {"class": "quick"}, {"requires": "slots >= 2"}, {"prefer": "slots > 2"}, {"spread": {"by": "worker", "max": 1}},
+    {"together": {"by": "host"}},
+)  # fmt: skip
 _APPROVALS = (True, True, {"timeout": "6s"}, {"timeout": "6s", "default": "approve"})
 
 
@@ -19,6 +23,8 @@ def workflow(rng: Random) -> dict[str, Any]:
     draw = _branched if rng.random() < 2 / 3 else _plain
     while True:
         drawn = {"workflow": "sim", "version": "1", **draw(rng, names)}
+        if rng.random() < 0.15:
+            drawn["concurrency"] = {"key": "one", "max": 2}
         with suppress(InvalidWorkflow):  # such as a join that would always be skipped
             Definition.parse(drawn)
             return drawn
@@ -140,4 +146,8 @@ def _policy(rng: Random) -> dict[str, Any]:
         task["grace"] = "5s"
     if rng.random() < 0.2:
         task["limits"] = rng.choice(("tape", "seat:a", ["tape", {"name": "seat:b", "weight": 2}]))
+    elif rng.random() < 0.1:
+        task["limits"] = rng.choice(("api", {"name": "seat:c", "keep": "task"}, {"name": "seat:d", "keep": "run"}))
+    if rng.random() < 0.25:
+        task |= rng.choice(_PLACED)
     return task

@@ -75,7 +75,7 @@ class FleetSeen:
             others=others,
             busy=min(own_slots, max(own_held, in_flight - others_held)),
             mean_s=_mean_s(demands),
-            oldest_s=max((one.oldest_s for one in demands if one.ready), default=0.0),
+            oldest_s=max((one.oldest_s for one in demands if one.ready or one.queued), default=0.0),
         )
 
     _heard_s: float | None = None

@@ -127,7 +127,9 @@ class ElasticService:
             return
         self._picture.hear_demand(body, self._now_s())
         for kept in self._pools:
-            if any(body.lanes[lane].ready for lane in kept.pool.serves if lane in body.lanes):
+            if any(
+                body.lanes[lane].queued or body.lanes[lane].ready for lane in kept.pool.serves if lane in body.lanes
+            ):
                 self._news[kept.name].set()
 
 

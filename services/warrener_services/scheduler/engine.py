@@ -21,6 +21,9 @@ from warrener.messages.wire import Body, decode
 from warrener.states import HELD, State
 from warrener.store import Changes, Transaction
 from warrener.store.tasks import TaskChange, TaskRow
+from warrener_services.scheduler.acts.heartbeats import ask_for_attributes
+from warrener_services.scheduler.acts.placing.concurrency import admit_next
+from warrener_services.scheduler.tick.admin_files import read_scheduling_file
 
 from .acts.claims import on_claims, settle_early
 from .acts.deliveries import parked, read_new
@@ -46,7 +49,6 @@ from .book.growths import Growth
 from .book.maps import OpenMap
 from .book.peers import Peers
 from .book.soundness import set_aside, sound
-from .book.window import Window
 from .tick.terms import LEASE_MARGIN, Terms
 from .tick.tick import MOST_PLANNING, Tick
 
@@ -111,6 +113,8 @@ class Engine:
             early=old.early,
             watch=old.watch,
             ignored=old.ignored,
+            scheduling=old.scheduling,
+            unmatched=old.unmatched,
             look_at=now,
             sites=tx.runs.sites(epochs),
             paused=set(tx.runs.paused(epochs)),
@@ -121,7 +125,11 @@ class Engine:
                 self.book.leases[row.ref] = now + self._terms.lease_of(row) + LEASE_MARGIN
             elif row.state is State.ORDERED:
                 self.book.leases[row.ref] = _order_ends_at(row, old, now, self._terms.order_timeout)
+        for limit in tx.limits.kept(epochs):
+            self.book.limits.keep(limit)
+        read_scheduling_file(self.book, tx)
         declare(tx, self.book.peers.name, self.book.limits)
+        self.book.fleet.restraints.take_in(tx.restraints.drains(), now)
         self._pull_back(tx, now)
         self._leave_out(tx, now)
         self.book.lost.again()
@@ -132,7 +140,7 @@ class Engine:
         for one in tx.maps.open(epochs):
             self.book.maps.add(OpenMap(one))
         for lane in tx.tasks.ready_lanes(epochs):
-            self.book.windows[lane] = Window(spilled=True)
+            self.book.lines.stir(lane, spilled=True)
         return list(tx.mail.unsent(epochs, UNSENT_AT_ONCE))
 
     def _pull_back(self, tx: Transaction, now: datetime) -> None:
@@ -167,6 +175,7 @@ class Engine:
         Without `look`, only deliveries are handled, so that no message is blamed for a damaged row of the store.
         """
         tick = self._tick = Tick(self.book, self._terms, tx, now)
+        self.book.limits.is_short = False
         tick.tell_faults()
         if look and is_time(tick):
             lift(tick)
@@ -174,7 +183,12 @@ class Engine:
         refill(tick)
         fresh = read_new(tick, deliveries)
         tick.runs.look_up(
-            [RunKey(body.owner, run.key) for _, body in fresh if isinstance(body, Submit) for run in body.runs]
+            [
+                RunKey(body.owner, run.key, body.project)
+                for _, body in fresh
+                if isinstance(body, Submit)
+                for run in body.runs
+            ]
         )
         put_off: list[Delivery] = []
         for delivery, body in fresh:
@@ -189,6 +203,8 @@ class Engine:
             write_part(tick)  # what it completes is no intent any more at the next look
             recall(tick)
         close(tick)
+        admit_next(tick)
+        ask_for_attributes(tick)
         self.book.learn(now)
         self.book.tidy(now)
         leave_lost_sites(tick)

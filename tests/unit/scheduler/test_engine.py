@@ -53,12 +53,12 @@ def test_nothing_stays_in_memory_of_what_is_over(rig: Rig, worker: Hand, caller:
     assert not book.leases
     assert not book.sites
     assert not any(book.used.values())
-    assert not any(len(window) for window in book.windows.values())
+    assert not any(len(line.window) for line in book.lines)
 
 
 def test_many_ready_tasks_stay_in_the_store(rig: Rig) -> None:
     for number in range(30):
-        rig.submit({f"t{n}": call() for n in range(200)}, RunRequest(key=str(number), priority=number % 10))
+        rig.submit({f"t{n}": call() for n in range(200)}, RunRequest(key=str(number)))
     assert len(rig.engine.book.ready) <= 4_000
     rig.hire(Hand("call-a", slots=100_000))
     for _ in range(10):

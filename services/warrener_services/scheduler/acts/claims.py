@@ -12,7 +12,8 @@ from warrener.messages.reports import Claim, Claims
 from warrener.runs import site_name
 from warrener.states import HELD, Move, State
 from warrener.store.tasks import TaskRow
-from warrener.workflows.fields.policy import is_said
+from warrener.workflows.fields.policy import is_said, policy_of
+from warrener_services.scheduler.acts.placing.candidates import lacks
 from warrener_services.scheduler.book.fleet.early import PATIENCE
 from warrener_services.scheduler.book.fleet.folders import lasting
 from warrener_services.scheduler.book.fleet.workers import KnownWorker
@@ -53,8 +54,14 @@ def _may_have_changed(tick: Tick, worker: KnownWorker, message: Claims) -> bool:
         return False
     rows = (tick.book.in_flight.get(claim.task) for claim in message.claims)
     return any(
-        row is not None and (not _serves(worker, row, message) or (uses_folder(row) and worker.folder)) for row in rows
+        row is not None
+        and (not _serves(worker, row, message) or (uses_folder(row) and worker.folder) or _is_choosy(row))
+        for row in rows
     )
+
+
+def _is_choosy(row: TaskRow) -> bool:
+    return bool(policy_of(row.policy).requires)
 
 
 def _serves(worker: KnownWorker, row: TaskRow, message: Claims) -> bool:
@@ -120,10 +127,13 @@ def _refusal(tick: Tick, worker: KnownWorker, message: Claims, claim: Claim) -> 
         return "cancelled"
     if row.worker not in (None, message.worker):
         return "it was meant for another worker"
-    drain = tick.book.fleet.restraints.drain_of(worker.name, worker.host, worker.lanes)
+    drain = tick.book.fleet.restraints.drain_of(worker)
     if claim.token is None and drain is not None:
         _place_soon(tick, row)
         return f"{message.worker} is drained by {drain.by}"
+    if row.worker is not None and (lack := lacks(worker, row)) is not None:
+        _place_soon(tick, row)
+        return f"{message.worker} is {lack} by now"
     site = site_of(tick, row)
     if site not in (None, _place(worker, message)):
         _place_soon(tick, row)
@@ -138,7 +148,7 @@ def may_be_taken(tick: Tick, row: TaskRow) -> bool:
     worker = tick.book.fleet.get(row.worker or "")
     if worker is None:
         return True
-    drained = tick.book.fleet.restraints.drain_of(worker.name, worker.host, worker.lanes) is not None
+    drained = tick.book.fleet.restraints.drain_of(worker) is not None
     return not drained and site_of(tick, row) in (None, worker.site)
 
 

@@ -5,7 +5,7 @@ One index serves all.
 
 from __future__ import annotations
 
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 from warrener.errors import Cause
 from warrener.kinds import Kind
@@ -16,8 +16,10 @@ from warrener.store.tasks import TaskRow
 from warrener.values.json_text import compact
 from warrener.workflows.fields.params import fill_params, read_params
 from warrener.workflows.fields.policy import policy_of
+from warrener.workflows.matching import names_of_task
 from warrener.workflows.packed import asked_of
 from warrener.workflows.throttles import works_within
+from warrener_services.scheduler.acts.placing.candidates import places
 from warrener_services.scheduler.tick.tick import Tick
 
 from .claims import may_be_taken
@@ -27,8 +29,6 @@ from .flow.successors import stand_in_line
 from .hosts.losses import place_lost
 from .hosts.suspicion import is_dead, note_death, note_silence
 from .placing.bodies import fault_of_next
-from .placing.parcels import order_again
-from .placing.room import REPEATED, waits_for_room
 from .reports import fail
 from .sites import astray
 
@@ -87,31 +87,39 @@ def _ready(tick: Tick, row: TaskRow) -> None:
         tick.move(row, Move.FAIL, cause=Cause.REFUSED, message=fault)
         return
     grace_s = policy_of(row.policy).grace_s if row.attempt == 0 else None
-    if grace_s is not None and (tick.now - row.ready_at).total_seconds() >= grace_s:
+    ends_at = None if grace_s is None else _grace_from(tick, row, row.ready_at) + timedelta(seconds=grace_s)
+    if ends_at is not None and ends_at <= tick.now:
         tick.move(row, Move.EXPIRE, message=f"no worker could start it within its grace of {grace_s:g} s")
     else:
         tick.note(row)
-        row.due_at = None if grace_s is None else row.ready_at + timedelta(seconds=grace_s)
+        row.due_at = ends_at
+
+
+def _grace_from(tick: Tick, row: TaskRow, ready_at: datetime) -> datetime:
+    """Return when the grace of a task begins: anew after a pause, and a while from now during one."""
+    restraints, names = tick.book.fleet.restraints, names_of_task(row)
+    if not restraints.pauses.isdisjoint(names):
+        return tick.now + _GOES_ON
+    return max([ready_at, *(restraints.resumed[name] for name in names if name in restraints.resumed)])
 
 
 def _ordered(tick: Tick, row: TaskRow) -> None:
     if _extended(tick, row):
         return
-    if may_be_taken(tick, row):  # else its run works elsewhere by now, or the worker is drained
-        if _keeps_free(tick, row) or _awaited(tick, row):
+    if may_be_taken(tick, row) and not _is_overbooked(tick, row):  # else its worker is not to blame
+        if _awaited(tick, row):
             return
         if row.worker is not None:
             tick.book.fleet.lapse(row.worker, tick.now)
     tick.make_ready(row, Move.PLACE_ANEW)
 
 
-def _keeps_free(tick: Tick, row: TaskRow) -> bool:
-    """Repeat an order that waits for room on its worker, while that worker is heard; return whether it waits on."""
-    if row.worker is None or not tick.book.fleet.is_heard(row.worker, tick.now) or not waits_for_room(tick, row):
+def _is_overbooked(tick: Tick, row: TaskRow) -> bool:
+    """Tell whether others took the room of an order first: tasks of the shared queue, or of another scheduler."""
+    book, worker = tick.book, tick.book.fleet.get(row.worker or "")
+    if worker is None or not book.fleet.is_heard(worker.name, tick.now):
         return False
-    tick.book.leases[row.ref] = tick.now + REPEATED  # with room, the order has this long to be taken
-    order_again(tick, row)
-    return _extended(tick, row)
+    return any(min(place.free) < 0 for place in places(tick, [worker]))
 
 
 def _awaited(tick: Tick, row: TaskRow) -> bool:

@@ -8,7 +8,7 @@ from datetime import timedelta
 from warrener.errors import Cause
 from warrener.ids import NO_ATTEMPT, shard_of
 from warrener.lanes import Lane, app_of
-from warrener.messages.heartbeats import EndedLife, Heartbeat, Held
+from warrener.messages.heartbeats import EndedLife, Heartbeat, Held, RollCall
 from warrener.messages.hints import Members
 from warrener.messages.keys import same_token
 from warrener.messages.orders import NameTaken, Stop
@@ -114,6 +114,12 @@ def _hear(tick: Tick, beat: Heartbeat) -> None:
             tick.book.lost.hear(orders(lost.lane).name, tick.now - timedelta(seconds=lost.ago_s), tick.now)
         else:
             tick.book.ignore("the loss of a lane that its worker does not serve")
+
+
+def ask_for_attributes(tick: Tick) -> None:
+    """Ask the workers for their attributes that have named an unknown digest."""
+    if names := tick.book.fleet.to_describe(tick.now):
+        tick.out.hint("rollcall", RollCall(describe=names))
 
 
 def _end_lives(tick: Tick, beat: Heartbeat) -> None:

@@ -24,6 +24,8 @@ from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
 from warrener.workflows.definition import Definition
 from warrener.workflows.planning import Plan, TaskPlan
+from warrener.workflows.scheduling_file.classes import classed
+from warrener.workflows.scheduling_file.scheduling import USUAL, InForce, Scheduling, in_force
 from warrener.workflows.submission import facts_of
 from warrener.workflows.targets_file.described import NO_FILE, NOTHING, Described, holding
 from warrener.workflows.targets_file.fitting import fitted
@@ -62,7 +64,8 @@ class NewRun:
         means_s = tx.run_times.of(run.workflow, MAX_TASKS_OF_ONE)
         above = tx.tasks.load([run.works_for] if run.works_for else [])
         by = min((row.deadline_at for row in above.values()), default=NEVER)
-        return _cut_or_refused(Whole(run, definition, means_s, there, self.now, holding(tx, NO_FILE).described, by))
+        described, file = holding(tx, NO_FILE).described, in_force(tx, InForce()).file
+        return _cut_or_refused(Whole(run, definition, means_s, there, self.now, described, by, file))
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +83,7 @@ class Whole:
     described: Described = NOTHING
     by: datetime = NEVER
     """The deadline of the task that the run works for."""
+    scheduling: Scheduling = USUAL
 
 
 def is_large(plan: Plan) -> bool:
@@ -91,7 +95,7 @@ def cut(whole: Whole) -> Iterator[PlanPart]:
     """Plan a run and cut it; raises InvalidWorkflow."""
     run = whole.run
     plan = Definition.accepted(whole.definition).plan(json.loads(run.params), run=facts_of(run))
-    plan = fitted(plan, whole.described)
+    plan = fitted(classed(plan, whole.scheduling), whole.described)
     needs = [task.needs for task in plan.tasks]
     followers = successors_of(needs)
     paths_s = upward_ranks(needs, [_expected_s(task, whole.means_s) for task in plan.tasks])
@@ -139,6 +143,8 @@ def _expected_s(task: TaskPlan, means_s: Mapping[str, float]) -> float:
 def task_row(run: RunRow, task: TaskPlan, fanout: int, path_s: float, now: datetime, *, by: datetime) -> TaskRow:
     """Return a task as a row of the store. `fanout` counts its successors; `by` is the latest deadline it can have."""
     deadline_s = task.policy.deadline_s
+    if task.policy.within != "path":  # all have one path, but that of a later run is a trifle longer with `lifo`
+        path_s = UNKNOWN_S + (task.policy.within == "lifo") * run.accepted_at.timestamp() * 1e-11
     return TaskRow(
         run=run.id, n=task.n, shard=run.shard, name=task.name, kind=task.kind.value, lane=task.lane,
         workflow=run.workflow, section=task.text,
@@ -146,7 +152,7 @@ def task_row(run: RunRow, task: TaskPlan, fanout: int, path_s: float, now: datet
         priority=task.priority, weight=task.weight,
         deadline_at=by if deadline_s is None else min(by, now + timedelta(seconds=deadline_s)),
         fanout=fanout, state=State.WAITING, unmet=len(task.needs) + task.policy.closes, level=level_of(task.priority),
-        minus_path_s=-path_s, project=run.project,
+        minus_path_s=-path_s, project=run.project, owner=run.owner,
     )  # fmt: skip
 
 

@@ -17,26 +17,43 @@ its last one, so no portion shrinks. What they use is nobody's to take, not even
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Mapping
-from datetime import timedelta
+from collections.abc import Collection, Mapping, Sequence
+from datetime import datetime, timedelta
 
-from warrener.lanes import limits_in
-from warrener.rules.limits import Portion, bound_of, shared, uses_of
+from warrener.rules.limits import Portion, bound_of, entry_of, shared
+from warrener.rules.retries import LONGEST
 from warrener.store import Transaction
-from warrener.store.limits import Standing, bounds_in
-from warrener_services.scheduler.book.limits import OwnPortions
-from warrener_services.scheduler.tick.tick import Tick
+from warrener.store.limits import Bucket, Hold, less_holds, taken
+from warrener_services.scheduler.book.limits import TOKENS_LAST, DrawnTokens, OwnPortions
 
-_LOOK_EVERY = timedelta(seconds=1)
 _NONE = Portion()
 
 
-def look_at_bounds(tick: Tick) -> None:
-    """Read the limits that people have set, if it is time."""
-    limits = tick.book.limits
-    if limits.looked_at is None or tick.now - limits.looked_at >= _LOOK_EVERY:
-        limits.looked_at = tick.now
-        limits.bound(bounds_in(tick.tx.limits))
+def read_bounds(tx: Transaction, limits: OwnPortions) -> Sequence[Hold]:
+    """Read the limits that people have set; return their holds."""
+    rows, holds = tx.limits.all(), tx.limits.holds()
+    limits.bound(less_holds(rows, holds))
+    limits.rates = {row.name: row.rate for row in rows} if any(row.rate for row in rows) else {}
+    return holds
+
+
+def draw(tx: Transaction, limits: OwnPortions, now: datetime) -> dict[str, DrawnTokens]:
+    """Give unspent tokens back, and return those drawn for waiting tasks; they count after the commit."""
+    wanted = limits.to_draw(now)
+    unspent = {name: limits.tokens.pop(name) for name in wanted if name in limits.tokens}
+    tx.limits.turn()
+    there, buckets, drawn = tx.limits.buckets(wanted), list[Bucket](), dict[str, DrawnTokens]()
+    for name, tasks in wanted.items():
+        if (rate := entry_of(name, limits.rates)) is not None:
+            _, tokens, at, _ = there.get(name) or Bucket(name, rate.burst, now, now)
+            tokens = rate.filled(tokens + (unspent[name].left if name in unspent else 0), (now - at).total_seconds())
+            some, each = max(0, min(tasks, int(tokens))), timedelta(seconds=rate.per_s / rate.starts)
+            full_in = each * min(rate.burst - tokens + some, LONGEST / each)
+            buckets.append(Bucket(name, tokens - some, max(now, min(at, now + TOKENS_LAST)), now + full_in))
+            if tasks:
+                drawn[name] = DrawnTokens(some, now, now + each * max(0.0, 1 - tokens + some))
+    tx.limits.keep_buckets(buckets)
+    return drawn
 
 
 def trade(
@@ -47,10 +64,10 @@ def trade(
     tx.limits.turn()
     shards = tx.shards.all()
     owners, unowned = {row.owner for row in shards}, [row.shard for row in shards if row.owner is None]
-    left_behind = _used(tx.limits.in_flight(unowned) if unowned else ())
+    left_behind = _used(tx, unowned)
     if None not in owners:
         tx.limits.leave({owner for owner in owners if owner is not None})
-    bounds = bounds_in(tx.limits)
+    bounds = less_holds(tx.limits.all(), tx.limits.holds())
     there = tx.limits.portions(asked)
     new: dict[str, Portion] = {}
     found: dict[str, tuple[int, int]] = {}
@@ -60,6 +77,8 @@ def trade(
         had = portions.pop(scheduler, _NONE)
         own = own._replace(size=had.size, looks=had.looks)  # noqa: PLW2901 - with what the store knows of it
         most = max(0, (bound_of(name, bounds) or 0) - left_behind[name])
+        if name not in bounds and not own.used and not own.wanted:
+            most = 0  # the names of a family come and go
         share = shared(most, own, kept, list(portions.values()), holds=awaits)
         awaits |= own.lacks and own.heaviest + sum(one.used for one in portions.values()) <= most
         own = own._replace(size=share.size if None not in owners else max(share.size, had.size))  # noqa: PLW2901
@@ -71,7 +90,7 @@ def trade(
 
 def inherit(tx: Transaction, scheduler: str, shards: Collection[int]) -> None:
     """Add what the attempts of these shards use to the portions of the scheduler that takes them."""
-    if used := _used(tx.limits.in_flight(shards)):
+    if used := _used(tx, shards):
         tx.limits.turn()
         had = tx.limits.of(scheduler)
         more = {name: had.get(name, _NONE) for name in used}
@@ -80,7 +99,8 @@ def inherit(tx: Transaction, scheduler: str, shards: Collection[int]) -> None:
 
 def declare(tx: Transaction, scheduler: str, limits: OwnPortions) -> None:
     """Make the portions of a scheduler what its attempts use, once its book was read."""
-    limits.bounds, had = bounds_in(tx.limits), tx.limits.of(scheduler)
+    read_bounds(tx, limits)
+    had = tx.limits.of(scheduler)
     if not had and not limits.used:
         return
     tx.limits.turn()
@@ -92,9 +112,5 @@ def declare(tx: Transaction, scheduler: str, limits: OwnPortions) -> None:
     limits.caps = {name: limits.used[name] for name, size in sizes.items() if size}  # unused ones are to be given back
 
 
-def _used(standing: Collection[Standing]) -> Counter[str]:
-    used: Counter[str] = Counter()
-    for one in standing:
-        for name, weight in uses_of(limits_in(one.line)):
-            used[name] += weight * one.tasks
-    return used
+def _used(tx: Transaction, shards: Collection[int]) -> Counter[str]:
+    return taken(tx.limits.in_flight(shards), tx.limits.kept(shards)) if shards else Counter()

@@ -67,7 +67,7 @@ def apply_report(tick: Tick, row: TaskRow, report: Report, reporter: str) -> Non
         output = _written(report.output)
         size_bytes = 0 if output is None else len(output.encode())
         if output is not None and size_bytes <= MAX_OUTPUT_BYTES:
-            learn(tick.book.history, row, seconds)
+            learn(tick.book, row, seconds, reporter)
             note_success(tick, row, reporter)
             _succeed(tick, row, report, output, started_at, worker)
             return

@@ -9,15 +9,14 @@ from typing import TypeVar
 from warrener.ids import RunId
 from warrener.store.intents import Intent
 from warrener.store.tasks import TaskRow
+from warrener_services.scheduler.acts.placing.review import review
 from warrener_services.scheduler.book.soundness import sound
-from warrener_services.scheduler.book.window import CAPACITY
 from warrener_services.scheduler.tick.tick import Tick
 
 from .due import on_due
 from .flow import intents
 from .hosts.restraints import look_at_restraints
 from .hosts.silence import notice_silence
-from .portions import look_at_bounds
 from .stranded import look_at_stranded
 from .submissions import take_up
 
@@ -52,7 +51,7 @@ def look_around(tick: Tick) -> None:
         tick.tx.evidence.trim_parked(MOST_PARKED, MOST_PARKED_BYTES)
         book.has_parked = False
     look_at_restraints(tick)
-    look_at_bounds(tick)
+    review(tick)
     notice_silence(tick)
     limit = _LIMIT + len(book.aside)  # rows that were left aside must not hide the rows behind them
     accepted = tick.tx.runs.accepted(book.epochs, limit)
@@ -92,7 +91,7 @@ def _in_order(tick: Tick, wanted: Sequence[Intent]) -> Iterator[Intent]:
 def lift(tick: Tick) -> None:
     """Lift ready tasks by their age, in the store; a bounded number at a look, before any task moves."""
     for lane in tick.tx.tasks.lift(tick.book.epochs, tick.now, LIFTED_A_LOOK):
-        tick.book.window(lane).overtaken()
+        tick.book.lines.stir(lane).overtaken()
 
 
 def try_again(tick: Tick) -> None:
@@ -100,20 +99,24 @@ def try_again(tick: Tick) -> None:
     if tick.book.ends_aside(tick.now):
         tick.book.maps.look_at_all()
         for lane in tick.tx.tasks.ready_lanes(tick.book.epochs):
-            tick.book.window(lane).overtaken()
+            tick.book.lines.stir(lane).overtaken()
 
 
 def refill(tick: Tick) -> None:
     """Fill windows that run low from the store; of very many, the others in the next ticks."""
-    low = [(lane, window) for lane, window in tick.book.windows.items() if window.low]
-    if len(low) > _FILLED_A_TICK:
-        tick.book.look_by(tick.now)
-    for lane, window in low[:_FILLED_A_TICK]:
-        stored = tick.tx.tasks.ready(tick.book.epochs, lane, CAPACITY)
-        rows = [_known(tick, row) for row in sound(tick.book, stored, tick.now)]
-        for gone in window.refill(rows, max(1, CAPACITY - len(stored) + len(rows))):
-            tick.book.ready.pop(gone.ref, None)
-        tick.book.ready.update((row.ref, row) for row in rows)
+    book = tick.book
+    low = book.lines.low(_FILLED_A_TICK)
+    if len(low) == _FILLED_A_TICK:
+        book.look_by(tick.now)
+    for line in low:
+        window = book.lines.stir(line.name)
+        limit = window.capacity + len(book.aside)  # rows that were left aside must not hide the rows behind them
+        shards = window.shards if window.shards is not None and len(window.shards) == 1 else book.epochs
+        stored = tick.tx.tasks.ready(shards, line.name, limit)
+        rows = [_known(tick, row) for row in sound(book, stored, tick.now) if not book.is_aside(row.ref, tick.now)]
+        for gone in window.refill(rows, max(1, limit - len(stored) + len(rows))):
+            book.ready.pop(gone.ref, None)
+        book.ready.update((row.ref, row) for row in rows)
 
 
 def _known(tick: Tick, loaded: TaskRow) -> TaskRow:

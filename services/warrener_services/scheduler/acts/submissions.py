@@ -19,16 +19,19 @@ from warrener.broker import Delivery
 from warrener.errors import InvalidMessage, InvalidWorkflow
 from warrener.ids import RunKey
 from warrener.messages.submissions import MOST_RUNS, Acceptance, RunRequest, Submit
-from warrener.rules.limits import unknown
+from warrener.rules.limits import unfit
 from warrener.rules.ordering import NEVER
 from warrener.runs import RunMove, RunState
 from warrener.store.limits import bounds_in
 from warrener.store.runs import RunRow, marks_of
 from warrener.workflows.definition import Definition
 from warrener.workflows.planning import Plan
-from warrener.workflows.submission import Planner, facts_of, make_run
+from warrener.workflows.scheduling_file.door import rejection
+from warrener.workflows.submission import Planner, facts_of
 from warrener.workflows.templates.cost import READ_AT_ONCE_S, reading_s
 from warrener.workflows.templates.filters import Effort
+from warrener_services.scheduler.acts.placing.concurrency import is_admitted
+from warrener_services.scheduler.acts.portions import read_bounds
 from warrener_services.scheduler.book.growths import PlanPart, RefusedPlan
 from warrener_services.scheduler.tick.alerts import run_refused
 from warrener_services.scheduler.tick.tick import Tick
@@ -76,7 +79,7 @@ def on_submit(tick: Tick, message: Submit) -> list[Acceptance]:
         return [Acceptance(key=run.key, problems=[_TOO_COSTLY]) for run in message.runs]
     try:
         definition = Definition.read(text)
-        misfits = [*tick.wrong_within(definition), *_unknown_limits(tick, definition)]
+        misfits = [*tick.files.wrong_within(definition), *_unknown_limits(tick, definition)]
     except InvalidWorkflow as error:
         tick.planning += _A_CHARACTER * len(text)
         # Of many runs, only the first result has all problems: a thousand sentences for each would be too much.
@@ -84,8 +87,8 @@ def on_submit(tick: Tick, message: Submit) -> list[Acceptance]:
             Acceptance(key=run.key, problems=list(error.problems[: None if n == 0 else 1]))
             for n, run in enumerate(message.runs)
         ]
-    planner = Planner(definition)
-    results = [_accept(tick, message.owner, definition, planner, request, misfits) for request in message.runs]
+    planner = Planner(definition, len(tick.runs.new))
+    results = [_accept(tick, message, planner, request, misfits) for request in message.runs]
     tick.planning += _A_CHARACTER * len(text) + planner.done
     if any(result.new and result.run for result in results):
         tick.runs.define(definition)
@@ -93,33 +96,45 @@ def on_submit(tick: Tick, message: Submit) -> list[Acceptance]:
 
 
 def _unknown_limits(tick: Tick, definition: Definition) -> list[str]:
-    """Return the problems of limits that nobody has set, as far as the store knows now."""
-    names = definition.limits
-    if names and unknown(names, tick.book.limits.bounds):
-        tick.book.limits.bound(bounds_in(tick.tx.limits))
-        return unknown(names, tick.book.limits.bounds)
-    return []
+    """Return the problems of limits that nobody has set, or that are too small, as far as the store knows now."""
+    uses = definition.limits
+    if not uses or not unfit(uses, tick.book.limits.bounds):
+        return []
+    read_bounds(tick.tx, tick.book.limits)
+    return unfit(uses, bounds_in(tick.tx.limits))
 
 
-def _accept(  # noqa: PLR0917 - what a submission says once, and what it says of each run
-    tick: Tick, owner: str, definition: Definition, planner: Planner, request: RunRequest, misfits: Sequence[str]
-) -> Acceptance:
-    known = tick.runs.known(RunKey(owner, request.key))
+def _turned_away(tick: Tick, run: RunRow) -> str | None:
+    """Return why a new run is not let in: for its `concurrency`, or for its owner's quota."""
+    if run.when_full == "reject":
+        beside = sum(one.concurrency == run.concurrency for one in tick.runs.new.values())
+        if says := rejection(tick.tx, run, beside):
+            return says
+    most = tick.book.scheduling.file.quota(run.owner).max_queued
+    return tick.book.open_runs.let_in(tick.tx, run.owner, 1, most, tick.now)
+
+
+def _accept(tick: Tick, message: Submit, planner: Planner, request: RunRequest, misfits: Sequence[str]) -> Acceptance:
+    known, terms = tick.runs.known(RunKey(message.owner, request.key, message.project)), tick.terms
     if known is not None:
         return Acceptance(key=request.key, run=known.id, new=False, state=known.state)
     if misfits:
         return Acceptance(key=request.key, problems=list(misfits))
-    run = make_run(owner, definition, request, now=tick.now, shards=tick.terms.shards, rng=tick.terms.rng)
     try:
+        run = planner.run(
+            message.owner, request, now=tick.now, shards=terms.shards, rng=terms.rng, project=message.project
+        )
         plan = tick.fitted(planner.plan(run, request.params))
     except InvalidWorkflow as error:
         return Acceptance(key=request.key, problems=list(error.problems))
+    if says := _turned_away(tick, run):
+        return Acceptance(key=request.key, problems=[says])
     tick.runs.add(run)
     if request.tags or request.note:
         tick.changes.marks += marks_of(run.id, request.tags, request.note)
     if not tick.book.owns(run.shard):
         tick.out.wake(run.shard)
-    elif tick.full:
+    elif tick.full or run.concurrency is not None:
         tick.book.look_at = tick.now  # the run is taken up from the store, like one that a gateway accepted
     elif is_large(plan):
         tick.runs.grow(run)
@@ -133,6 +148,9 @@ def take_up(tick: Tick, loaded: RunRow, text: str | None) -> None:
     run = tick.runs.fresh(loaded)
     if run.state != RunState.ACCEPTED or run.id in tick.book.growths:
         return  # the run was cancelled in this very tick, or its parts are on their way
+    if not is_admitted(tick, run):
+        return
+    run = tick.runs.fresh(run)
     if run.paused_at is not None:
         tick.book.paused.add(run.id)
     if text is None or run.tasks or reading_s(text) > READ_AT_ONCE_S:

@@ -12,6 +12,7 @@ from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from typing import NamedTuple
 
 import structlog
 
@@ -20,13 +21,21 @@ from warrener.lanes import Lane
 from warrener.messages.usage import KnownProgress
 from warrener.rules.alerts import Alert
 from warrener.rules.credit import smooth_rate
+from warrener.rules.placing.amounts import NOTHING, Amounts
+from warrener.rules.placing.costs import Attribute
+from warrener.rules.placing.reservations import Vacancy
+from warrener.rules.profiles import read_profile
 from warrener.states import IN_FLIGHT, State
 from warrener.store.evidence import Stray
 from warrener.store.restraints import Death
 from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
+from warrener.workflows.scheduling_file.door import OpenRuns
+from warrener.workflows.scheduling_file.scheduling import InForce
 from warrener.workflows.targets_file.described import NO_FILE, Holding
 from warrener.workflows.throttles import Throttle
+from warrener_services.scheduler.book.charges import OwnCharges
+from warrener_services.scheduler.book.lines import Lines
 
 from .bookmarks import Bookmarks
 from .expected_ends import ExpectedEnds
@@ -40,7 +49,6 @@ from .history import History
 from .limits import OwnPortions
 from .maps import OpenMaps
 from .peers import Peers
-from .window import Window
 
 log = structlog.get_logger(__name__)
 
@@ -62,6 +70,15 @@ DEFINED_FOR = timedelta(minutes=1)
 """How long the book remembers that: a definition without runs leaves the store."""
 
 
+class Reservation(NamedTuple):
+    """Room on a worker that is kept for a ready task, and its vacancy as it was reckoned at some moment."""
+
+    task: TaskRef
+    worker: str
+    vacancy: Vacancy
+    at: datetime
+
+
 @dataclass(slots=True)
 class LaneLoad:
     """The load of a lane: the slots in flight, and how fast tasks complete."""
@@ -74,10 +91,13 @@ class LaneLoad:
     typical_s: float = 0.0
     """The mean run time of late; right also after the first few tasks."""
     endings: ExpectedEnds = field(default_factory=ExpectedEnds)
-    stuck: tuple[TaskRef, datetime] | None = None
-    """The first task that fits on no worker now, and since when."""
-    kept: TaskRef | None = None
-    """A task that had a worker kept free for it at the last look."""
+    classes: Counter[str] = field(default_factory=Counter)
+    """The slots in flight by class."""
+    reservations: dict[Hashable, Reservation] = field(default_factory=dict)
+    """One for each class of requirement."""
+    is_cut_short: bool = False
+    """Whether the last release left lines to the next one."""
+    method: str = ""
 
     def learn(self, elapsed_s: float) -> None:
         """Fold the completions since the last tick into the rate."""
@@ -114,7 +134,16 @@ class Book:
     peers: Peers = field(default_factory=Peers)
     in_flight: dict[TaskRef, TaskRow] = field(default_factory=dict)
     ready: dict[TaskRef, TaskRow] = field(default_factory=dict)
-    windows: dict[Lane, Window] = field(default_factory=dict)
+    lines: Lines = field(default_factory=Lines)
+    charges: OwnCharges = field(default_factory=OwnCharges)
+    scheduling: InForce = field(default_factory=InForce)
+    open_runs: OpenRuns = field(default_factory=OpenRuns)
+    resources: dict[str, Amounts] = field(default_factory=dict)  # that jobs take, by worker
+    company: dict[RunId, dict[TaskRef, TaskRow]] = field(default_factory=dict)  # in flight, with spread or together
+    anchors: dict[RunId, dict[Hashable, Attribute]] = field(default_factory=dict)  # the places of `together`
+    unmatched: set[str] = field(default_factory=set)  # requirements of which the admins know that no worker meets them
+    matched_at: datetime | None = None
+    told_apart: frozenset[str] = frozenset()  # `owner` and `project`, if each has lines of its own
     lanes: dict[Lane, LaneLoad] = field(default_factory=lambda: defaultdict(LaneLoad))
     used: dict[str, int] = field(default_factory=lambda: defaultdict(int))  # slots by worker, claimed or reserved
     runs: dict[RunId, RunRow] = field(default_factory=dict)  # the last ones that changed, of our shards
@@ -166,17 +195,11 @@ class Book:
             del self.aside[name]
         return bool(over)
 
-    def window(self, lane: Lane) -> Window:
-        window = self.windows.get(lane)
-        if window is None:
-            window = self.windows[lane] = Window()
-        return window
-
     def enter(self, row: TaskRow) -> None:
         """Count a task by its state."""
         if row.state is State.READY:
             self.ready[row.ref] = row
-            for spilled in self.window(row.line).push(row):
+            for spilled in self.lines.stir(row.line).push(row):
                 self.ready.pop(spilled.ref, None)
         elif row.state in IN_FLIGHT:
             self.in_flight[row.ref] = row
@@ -188,7 +211,7 @@ class Book:
         """Undo `enter`, before the row changes."""
         if row.state is State.READY:
             if self.ready.pop(row.ref, None) is not None:
-                self.window(row.line).discard(row.ref)
+                self.lines.stir(row.line).discard(row.ref)
         elif self.in_flight.pop(row.ref, None) is not None:
             self._fill(row, -abs(row.weight))
             if row.limits:
@@ -196,6 +219,8 @@ class Book:
 
     def _fill(self, row: TaskRow, slots: int) -> None:
         """Count slots in use. Slots of a host that is out of reach count for nobody until the host is back."""
+        if row.profile:
+            self._fill_by_profile(row, slots)
         if row.state is State.UNREACHABLE:
             return
         self.lanes[row.lane].in_flight += slots
@@ -203,6 +228,24 @@ class Book:
             self.used[row.worker] += slots
             if not self.used[row.worker]:
                 del self.used[row.worker]
+
+    def _fill_by_profile(self, row: TaskRow, slots: int) -> None:
+        profile = read_profile(row.profile)
+        if profile.task_class and row.state is not State.UNREACHABLE:
+            self.lanes[row.lane].classes[profile.task_class] += slots
+        if row.worker is not None and any(profile.need[1:]):
+            taken = self.resources.pop(row.worker, NOTHING).minus(
+                profile.need._replace(slots=0), -1 if slots > 0 else 1
+            )
+            if any(taken):
+                self.resources[row.worker] = taken
+        if profile.run:
+            company = self.company.setdefault(row.run, {})
+            company[row.ref] = row
+            if slots < 0:
+                del company[row.ref]
+            if not company:
+                del self.company[row.run]
 
     def forget(self, ref: TaskRef) -> None:
         """Drop the facts about an attempt that is over."""
@@ -254,8 +297,8 @@ class Book:
             )
         self.fleet.forget(now)
         self.lost.forget(now - _LOST_KEPT)
-        self.windows = {lane: window for lane, window in self.windows.items() if not window.spent}
-        idle = [lane for lane, load in self.lanes.items() if not load.in_flight and lane not in self.windows]
+        self.lines.tidy()
+        idle = [lane for lane, load in self.lanes.items() if not load.in_flight and lane not in self.lines.lanes]
         for lane in idle:
             if not self.fleet.of_lane(lane, now):  # lanes whose rate and mean are worth keeping
                 del self.lanes[lane]

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from itertools import islice
 
+from warrener.rules.placing.reservations import SPREAD, rarely_above_s
 from warrener.store.run_times import RunTime
 
 SHORTEST_S = 0.01
@@ -31,6 +32,8 @@ _MOVED = 0.1
 class _Mean:
     moving_s: float
     settled_s: float
+    spread: float = SPREAD
+    """The mean deviation, as a part of the mean."""
 
 
 @dataclass(slots=True)
@@ -59,6 +62,12 @@ class History:
         mean = known.means.get(task) if known else None
         return None if mean is None else mean.settled_s
 
+    def rarely_above_s(self, workflow: str, task: str, expected_s: float) -> float:
+        """Return the run time that about 95 % of a task's attempts stay below."""
+        known = self._workflows.get(workflow)
+        mean = known.means.get(task) if known else None
+        return rarely_above_s(expected_s, SPREAD if mean is None else mean.spread)
+
     def version(self, workflow: str) -> int:
         """Return a number that stays while no expectation of a workflow changes."""
         known = self._workflows.get(workflow)
@@ -75,6 +84,7 @@ class History:
             known.means[task] = _Mean(seconds, seconds)
             self._tasks += 1
         else:
+            mean.spread += (abs(seconds / max(mean.moving_s, SHORTEST_S) - 1) - mean.spread) * _WEIGHT
             mean.moving_s += (seconds - mean.moving_s) * _WEIGHT
             if abs(mean.moving_s - mean.settled_s) <= _MOVED * mean.settled_s:
                 return

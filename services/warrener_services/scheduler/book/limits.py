@@ -1,79 +1,195 @@
-"""The limits as a scheduler knows them: their bounds, its portions, and what its attempts use."""
+"""The limits as a scheduler knows them: their bounds, its portions and tokens, and what its tasks take and want."""
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Mapping
+from collections import Counter, deque
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import datetime, timedelta
+from typing import NamedTuple
 
-from warrener.rules.limits import Portion, bound_of, uses_of
+from warrener.ids import TaskRef
+from warrener.lanes import Lane
+from warrener.rules.limits import ATTEMPT, LARGEST, QUOTA, RUN, Portion, StartRate, Use, bound_of, entry_of, uses_of
+from warrener.store.limits import WHOLE_RUN, KeptLimit
+from warrener.store.tasks import TaskRow
+from warrener_services.scheduler.book.lines import LIMIT, RATE, Condition
+
+TOKENS_LAST = timedelta(seconds=2)
+"""How long drawn tokens may be spent. The bucket fills meanwhile, so old ones would add to its burst."""
+
+
+class LimitsWanted(NamedTuple):
+    """The limits that the tasks of a line wait for, the condition that blocked the first of them, and since when."""
+
+    uses: Sequence[Use]
+    tasks: int
+    condition: Condition
+    since: datetime
+
+
+@dataclass(slots=True)
+class DrawnTokens:
+    """The tokens that a scheduler drew from the bucket of a rate at some moment, and when there will be another."""
+
+    left: int
+    at: datetime
+    next_at: datetime
 
 
 @dataclass(slots=True)
 class OwnPortions:
-    """One scheduler's portion of each limit, by name."""
+    """One scheduler's portion of each limit, by name. Portions and tokens come from beside the ticks."""
 
     bounds: Mapping[str, int] = field(default_factory=dict)
-    """The limits as people have set them, families among them."""
+    """The limits as people have set them, families among them, less their holds."""
+    rates: Mapping[str, StartRate | None] = field(default_factory=dict)
     looked_at: datetime | None = None
     caps: dict[str, int] = field(default_factory=dict)
     """Up to how much of each limit the attempts of this scheduler may use."""
     used: Counter[str] = field(default_factory=Counter)
-    wanted: Counter[str] = field(default_factory=Counter)
-    """The amounts that tasks waited for at the last release."""
-    heaviest: dict[str, int] = field(default_factory=dict)
-    """How much the heaviest of them takes."""
+    tokens: dict[str, DrawnTokens] = field(default_factory=dict)
+    kept: dict[TaskRef, dict[str, int]] = field(default_factory=dict)
+    """The weights of the limits that tasks and runs keep."""
+    wants: dict[Lane, LimitsWanted] = field(default_factory=dict)
+    overdue: dict[str, tuple[Lane, int]] = field(default_factory=dict)
+    """By limit: a line whose heavy tasks were passed for too long, and their weight, which others leave free."""
+    eased: deque[Condition] = field(default_factory=deque)
+    """The conditions that may block less than at the last release."""
+    is_short: bool = False
+    """Whether a trade is due: a larger portion would let tasks begin, or a bound has changed."""
 
     def bound(self, bounds: Mapping[str, int]) -> None:
         """Take over the bounds that people have set; a lower one counts at once."""
         if bounds != self.bounds:
-            self.bounds = bounds
+            self.bounds, self.is_short = bounds, bool(self.caps)
             self.caps = {name: min(cap, bound_of(name, bounds) or 0) for name, cap in self.caps.items()}
+
+    def cap(self, caps: dict[str, int]) -> bool:
+        """Take over the result of a trade; return whether a portion has grown."""
+        grown = [(LIMIT, name) for name, cap in caps.items() if cap > self.caps.get(name, 0)]
+        self.caps = caps
+        self.eased.extend(grown)
+        return bool(grown)
+
+    def fill(self, drawn: Mapping[str, DrawnTokens]) -> bool:
+        """Take over drawn tokens; return whether there are any."""
+        self.tokens.update(drawn)
+        self.eased.extend((RATE, name) for name, one in drawn.items() if one.left)
+        return any(one.left for one in drawn.values())
 
     def count(self, limits: str, attempts: int) -> None:
         """Count attempts that take these limits, or, with a negative number, give them back."""
-        for name, weight in uses_of(limits):
-            self.used[name] += weight * attempts
-            if not self.used[name]:
-                del self.used[name]
+        for name, weight, keep in uses_of(limits):
+            if keep == ATTEMPT:
+                self._use(name, weight * attempts)
 
-    def lacking(self, limits: str, asked: Mapping[str, int]) -> str | None:
-        """Return the first of these limits that has no room for one more task; `asked` is promised to others."""
-        for name, weight in uses_of(limits):
-            if self.used[name] + asked.get(name, 0) + weight > self.caps.get(name, 0):
-                return name
+    def keep(self, limit: KeptLimit) -> None:
+        self.kept.setdefault(TaskRef(limit.run, limit.n), {})[limit.name] = limit.weight
+        self._use(limit.name, limit.weight)
+
+    def give_back(self, keeper: TaskRef) -> Iterable[str]:
+        """Free the limits that a task or a run keeps; return their names."""
+        kept = self.kept.pop(keeper, {})
+        for name, weight in kept.items():
+            self._use(name, -weight)
+        return kept
+
+    def needed(self, row: TaskRow) -> Sequence[Use]:
+        """Return the limits of a task without those that it has already."""
+        uses = uses_of(row.limits)
+        if not self.kept:
+            return uses
+        return [use for use in uses if use.keep == ATTEMPT or use.name not in self.kept.get(keeper_of(row, use), ())]
+
+    def lacking(self, row: TaskRow, line: Lane, now: datetime) -> tuple[Condition, Hashable] | None:
+        """Return the first limit without room for a task, or else its first rate without a token; and its weight."""
+        for name, weight, _ in self.needed(row):
+            first, kept_free = self.overdue.get(name, (None, 0))
+            if self.used[name] + weight + kept_free * (first != line) > self.caps.get(name, 0):
+                return (LIMIT, name), (weight, first == line)
+        for name in self._rated(row):
+            tokens = self.tokens.get(name)
+            if tokens is None or tokens.left <= 0 or abs(now - tokens.at) >= TOKENS_LAST:
+                return (RATE, name), None
         return None
 
-    def want(self, limits: str, tasks: int) -> None:
-        """Note that so many tasks wait for these limits."""
-        for name, weight in uses_of(limits):
-            self.wanted[name] += weight * tasks
-            self.heaviest[name] = max(weight, self.heaviest.get(name, 0))
+    def want(self, row: TaskRow, line: Lane, tasks: int, condition: Condition, now: datetime) -> None:
+        """Note that so many tasks of a line wait for the limits of this one."""
+        before, uses = self.wants.get(line), self.needed(row)
+        since = before.since if before is not None and before.condition == condition else now
+        self.wants[line] = LimitsWanted(uses, tasks, condition, since)
+        self.is_short |= any(self.caps.get(use.name, 0) < (bound_of(use.name, self.bounds) or 0) for use in uses)
+
+    def start(self, row: TaskRow, line: Lane, now: datetime) -> None:
+        """Spend the tokens of a task, and let its line wait anew."""
+        for name in self._rated(row):
+            self.tokens.get(name, DrawnTokens(0, now, now)).left -= 1
+        want = self.wants.pop(line, None)
+        if want is not None and self.overdue.get(want.condition[1], ("",))[0] == line:
+            del self.overdue[want.condition[1]]
+            self.eased.append(want.condition)
+
+    def review(self, waits: Callable[[Lane], bool], passed_since: datetime) -> None:
+        """Forget the lines that wait no more, and find the overdue ones."""
+        self.wants = {line: want for line, want in self.wants.items() if waits(line)}
+        self.overdue = {}
+        for line, want in sorted(self.wants.items(), key=lambda one: one[1].since):
+            for name, weight, _ in want.uses if want.since <= passed_since else ():
+                if want.condition == (LIMIT, name) and 1 < weight <= (bound_of(name, self.bounds) or 0):
+                    self.overdue.setdefault(name, (line, weight))
+
+    def are_strict(self, limits: str) -> bool:
+        """Tell whether no attempt may run beyond these limits, not even one that was taken back a moment ago."""
+        return any(
+            bound_of(name, self.bounds) != LARGEST and not name.startswith(QUOTA) for name, _, _ in uses_of(limits)
+        )
 
     def room(self, limits: str) -> int:
         """Return how many more tasks with these limits could begin if other schedulers used nothing of them."""
-        return min(
-            (max(0, (bound_of(name, self.bounds) or 0) - self.used[name]) // weight for name, weight in uses_of(limits))
-        )
-
-    def ask_anew(self) -> None:
-        """Forget what tasks wanted; the next release tells."""
-        self.wanted.clear()
-        self.heaviest.clear()
-
-    @property
-    def is_short(self) -> bool:
-        """Whether a larger portion would let tasks begin."""
-        return any(self.caps.get(name, 0) < (bound_of(name, self.bounds) or 0) for name in self.wanted)
+        uses = (use for use in uses_of(limits) if use.keep != RUN)
+        left = (max(0, (bound_of(name, self.bounds) or 0) - self.used[name]) // weight for name, weight, _ in uses)
+        return min(left, default=LARGEST)
 
     def asked(self) -> dict[str, tuple[Portion, int]]:
         """Return, for each limit in use or wanted, what is known of the own portion, and how much may be in use."""
-        names = self.caps.keys() | self.used.keys() | self.wanted.keys()
+        wanted, heaviest = Counter[str](), Counter[str]()
+        for want in list(self.wants.values()):
+            for name, weight, _ in want.uses:
+                if weight <= (bound_of(name, self.bounds) or 0):  # else others would leave room for it in vain
+                    wanted[name] = min(wanted[name] + weight * want.tasks, 1_000 * LARGEST)
+                    heaviest[name] = max(heaviest[name], weight)
         return {
             name: (
-                Portion(0, self.used[name], self.wanted[name], self.heaviest.get(name, 0)),
+                Portion(0, self.used[name], wanted[name], heaviest[name]),
                 max(self.used[name], self.caps.get(name, 0)),
             )
-            for name in names
+            for name in self.caps.keys() | self.used.keys() | wanted.keys()
         }
+
+    def to_draw(self, now: datetime) -> Counter[str]:
+        """Return the rates whose buckets should be visited, with the tokens that are wanted; 0 to give some back."""
+        known = dict(self.tokens)
+        wanted = Counter({name: 0 for name, one in known.items() if abs(now - one.at) >= TOKENS_LAST})
+        for want in list(self.wants.values()):
+            word, name = want.condition
+            if word == RATE and (
+                name in wanted or name not in known or (known[name].left <= 0 and known[name].next_at <= now)
+            ):
+                wanted[name] += want.tasks
+        return wanted
+
+    def _rated(self, row: TaskRow) -> list[str]:
+        return [use.name for use in uses_of(row.limits) if entry_of(use.name, self.rates)] if self.rates else []
+
+    def _use(self, name: str, weight: int) -> None:
+        self.used[name] += weight
+        if weight < 0:
+            self.eased.append((LIMIT, name))
+        if not self.used[name]:
+            del self.used[name]
+
+
+def keeper_of(row: TaskRow, use: Use) -> TaskRef:
+    """Return who keeps a limit of a task: the task, or its whole run."""
+    return TaskRef(row.run, WHOLE_RUN) if use.keep == RUN else row.ref

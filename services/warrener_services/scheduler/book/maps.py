@@ -35,6 +35,8 @@ class OpenMap:
     """Read from the store when the next items are begun."""
     begins: int = 0
     items: list[Json] = field(default_factory=list)
+    last: TaskRow | None = None
+    """The item that was made last."""
     stops: bool = False
     """Whether it was cancelled, and ends with the items that are still at work."""
 

@@ -14,7 +14,7 @@ from datetime import datetime, timedelta
 
 from warrener.lanes import Lane
 from warrener.messages.hints import Demand, LaneDemand
-from warrener.rules.credit import shares
+from warrener.rules.credit import shares, weighted
 
 TELL_EVERY = timedelta(milliseconds=500)
 AT_ONCE = timedelta(milliseconds=200)
@@ -40,6 +40,8 @@ class Peers:
     """The name of this scheduler."""
     others: Collection[str] = frozenset()
     """The schedulers that take part."""
+    has_news: bool = False
+    """Whether a reservation has begun or ended since our last message."""
     _heard: Mapping[str, tuple[datetime, Demand]] = field(default_factory=dict)
     _told: Mapping[Lane, LaneDemand] = field(default_factory=dict)
     _told_at: datetime | None = None
@@ -69,12 +71,20 @@ class Peers:
     def has_echoed_since(self, moment: datetime) -> bool:
         return self._echoes is not None and self._echoes[1] >= moment
 
-    def share(self, lane: Lane, slots: int, own: int, now: datetime) -> int:
-        """Return our share of a lane's slots, if our tasks in flight and ready want `own`."""
+    def share(self, lane: Lane, slots: int, own: int, now: datetime, weight: float = 0.0) -> int:
+        """Return our share of a lane's slots, if our tasks in flight and ready want `own`, with this weight."""
         if not self.others:
             return slots
         demands = {name: demand.lanes.get(lane, _NONE).total for name, demand in self._present(now)}
-        return shares(slots, {**demands, self.name: own})[self.name]
+        demands[self.name] = own
+        if weight:
+            weights = {name: demand.lanes.get(lane, _NONE).weight for name, demand in self._present(now)}
+            demands = weighted(slots, demands, {**weights, self.name: weight})
+        return shares(slots, demands)[self.name]
+
+    def demands(self, now: datetime) -> list[Demand]:
+        """Return the last words of the other schedulers."""
+        return [demand for _, demand in self._present(now)]
 
     def used(self, now: datetime) -> Mapping[str, int]:
         """Return the slots of each worker that tasks of other schedulers take or have reserved."""
@@ -93,13 +103,13 @@ class Peers:
 
     def has_told(self, lanes: Mapping[Lane, LaneDemand]) -> bool:
         """Tell whether our last message had this demand."""
-        return self._told == lanes
+        return self._told == lanes and not self.has_news
 
     def since_told(self, now: datetime) -> timedelta:
         return _LONG_AGO if self._told_at is None else now - self._told_at
 
     def told(self, lanes: Mapping[Lane, LaneDemand], now: datetime) -> None:
-        self._told, self._told_at = lanes, now
+        self._told, self._told_at, self.has_news = lanes, now, False
 
     def had(self, lane: Lane) -> int:
         """Return our last told demand for a lane."""

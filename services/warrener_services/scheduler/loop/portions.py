@@ -1,13 +1,15 @@
-"""The portions of limits are kept up to date beside the ticks."""
+"""The portions of limits, and the tokens of rates, are kept up to date beside the ticks."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 
+from warrener.clock import Clock
 from warrener.store import Store
-from warrener_services.scheduler.acts.portions import trade
+from warrener_services.scheduler.acts.portions import draw, trade
 from warrener_services.scheduler.engine import Engine
 
 _EVERY_S = 1.0
@@ -39,7 +41,20 @@ class Portions:
                 continue
             self._asked.clear()
             gives_back = await self._trade()
+            if gives_back and not shares:
+                self.ask()  # a person may wait for it
             await asyncio.sleep(_SOON_S if gives_back or not shares else _EVERY_S)
+
+    async def draw(self, clock: Clock) -> None:
+        """Draw tokens for waiting tasks until cancelled."""
+        while True:
+            await asyncio.sleep(_SOON_S if self._engine.book.limits.rates else _EVERY_S)
+            book, now = self._engine.book, clock.now()
+            if book.limits.to_draw(now):
+                drawn = await self._store.transact(partial(draw, limits=book.limits, now=now))
+                if book.limits.fill(drawn):
+                    book.look_by(now)
+                    self._news()
 
     async def _trade(self) -> bool:
         """Trade once; return whether something can be given back as soon as it is free."""
@@ -49,6 +64,7 @@ class Portions:
         if self._engine.book is not book:
             return False  # it was read anew, and has declared its portions
         # While others know of it, they have to hear when nothing is wanted any more.
-        book.limits.caps = {one: cap for one, (cap, size) in found.items() if size or asked[one][0].wanted}
+        if book.limits.cap({one: cap for one, (cap, size) in found.items() if size or asked[one][0].wanted}):
+            book.look_by(book.ticked_at)
         self._news()
         return any(size > cap for cap, size in found.values())

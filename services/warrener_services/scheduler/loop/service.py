@@ -50,6 +50,7 @@ PREFETCH = 400
 SUBMISSIONS_PREFETCH = 128
 
 INBOX_KEPT = timedelta(days=7)
+CHARGES_KEPT = timedelta(days=7)
 RUN_TIMES_KEPT = timedelta(days=180)
 _KEEP_RUN_TIMES_EVERY_S = 10.0
 _FORGET_EVERY_S = 60.0
@@ -157,7 +158,7 @@ class SchedulerService:
             portions = Portions(self._engine, self._store, epochs, news.set)
             works = (
                 self._forget(), self._keep_run_times(), self._retiring.run(epochs), self._listen(),
-                self._tell_ends(), growing.run(), portions.run(),
+                self._tell_ends(), growing.run(), portions.run(), portions.draw(self._clock),
                 *(inlet.run() for inlet in inlets),
             )  # fmt: skip
             beside = [tasks.create_task(work) for work in works]
@@ -296,6 +297,7 @@ class SchedulerService:
         now = self._clock.now()
         tx.mail.forget(now - INBOX_KEPT, 5_000)
         tx.run_times.forget(now - RUN_TIMES_KEPT, 5_000)
+        tx.limits.forget(now, now - CHARGES_KEPT)
 
     async def _keep_run_times(self) -> None:
         while True:

@@ -39,6 +39,9 @@ class TickRuns:
         """The crash points behind the commit of this tick: it leaves work on a run to later ticks."""
         self.ended_children: list[RunRow] = []
         """Runs that worked for a task of another run, which does not know of their end yet."""
+        self.ended: list[RunRow] = []
+        self.contended: set[str] = set()
+        """The keys of `concurrency` whose runs this tick has decided on."""
         self._keys: dict[RunKey, RunRow | None] = {}
         """The keys that were looked up, with their runs."""
 
@@ -134,6 +137,8 @@ class TickRuns:
             self._book.sites.pop(run.id, None)
             self._book.throttles.pop(run.id, None)
             self._book.bookmarks.forget(run.id)
+            self._book.anchors.pop(run.id, None)
+            self.ended.append(run)
             if run.parent is not None:
                 self.ended_children.append(run)
         if run.state in _TOLD:

@@ -18,9 +18,8 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
 
-from warrener.errors import Cause, InvalidWorkflow
+from warrener.errors import Cause
 from warrener.ids import AttemptRef, BootId, RunId, TaskRef, WorkerName
-from warrener.kinds import Kind
 from warrener.rules.alerts import Alert
 from warrener.rules.fleet.penalties import Penalty
 from warrener.rules.ordering import aged_level, level_of
@@ -31,18 +30,16 @@ from warrener.store.evidence import LogPiece, ParkedMessage
 from warrener.store.maps import MapRow
 from warrener.store.runs import RunRow
 from warrener.store.tasks import AttemptRow, Need, TaskChange, TaskRow, UsageRow
-from warrener.values.problems import sentences
-from warrener.workflows.definition import Definition
 from warrener.workflows.ends import ends_of
 from warrener.workflows.fields.policy import is_said, policy_of
 from warrener.workflows.packed import Ends
 from warrener.workflows.planning import Plan
-from warrener.workflows.targets_file.described import Described, holding
-from warrener.workflows.targets_file.fitting import fitted, wrong_within
 from warrener.workflows.templates.filters import Effort
 from warrener.workflows.throttles import Throttle, is_going
 from warrener_services.scheduler.book.book import Book
 from warrener_services.scheduler.book.maps import OpenMap
+from warrener_services.scheduler.tick.admin_files import TickFiles
+from warrener_services.scheduler.tick.profiles import first_profile
 
 from .alerts import message_parked, task_ended
 from .outgoing import TOLD_MOVES, Outgoing
@@ -100,33 +97,13 @@ class Tick:
         self._grown: set[RunId] = set()  # runs that got some of these besides tasks that they had before
         self._changed: dict[TaskRef, TaskChange] = {}
         self._answered_for: set[int] = set()
-        self._has_targets = False  # whether the book has the present targets file
+        self.files = TickFiles(book, tx)
+        self.lifted: dict[TaskRef, int] = {}
+        """The priorities of the orders that the floor has chosen: those of the tasks that they go before."""
 
     def fitted(self, plan: Plan, *, late: bool = False) -> Plan:
-        """Return a plan as the targets of its jobs take it; raises InvalidWorkflow.
-
-        `late`: a job with templates that its target does not take fails when it begins, instead. Gateways accept
-        runs by the same targets file: it is read in the transaction that takes them up.
-        """
-        if all(task.kind is not Kind.JOB for task in plan.tasks):
-            return plan
-        return fitted(plan, self._described(), late=late)
-
-    def wrong_within(self, definition: Definition) -> Sequence[str]:
-        """Return what is wrong with the jobs of the workflows within another one, which are planned later."""
-        return sentences(wrong_within(definition, self._described())) if definition.children else ()
-
-    def _described(self) -> Described:
-        """Return the targets file that holds in this transaction."""
-        if not self._has_targets:
-            try:
-                self.book.targets = holding(self.tx, self.book.targets)
-            except ValueError as error:
-                if self.doing is not None:
-                    raise  # an accepted run is left aside until the file can be read
-                raise InvalidWorkflow([str(error)]) from error
-            self._has_targets = True
-        return self.book.targets.described
+        """Return a plan with its classes, and as its targets take it; see `TickFiles.fitted`."""
+        return self.files.fitted(plan, late=late, is_accepted=self.doing is not None)
 
     # ── tasks ────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -156,6 +133,12 @@ class Tick:
         was_going = throttle is not None and is_going(row)
         self.note(row)
         self.book.leave(row)
+        if self.book.charges.open and after not in IN_FLIGHT:
+            self.book.charges.end(
+                self.book.lines, row, self.now - (fields.get("started_at") or row.started_at or self.now)
+            )
+        if fields.get("profile", row.profile) != row.profile and row.ref in self._changed:
+            self._changed[row.ref].relined = True
         row.state = after
         for name, value in fields.items():
             setattr(row, name, value)
@@ -191,10 +174,20 @@ class Tick:
         level = aged_level(row.priority, self.now - ready_at)
         self.move(
             row, what, ready_at=ready_at, level=level, due_at=self._ready_due(row, ready_at),
-            worker=None, boot=None, ordered_at=None, started_at=None,
+            worker=None, boot=None, ordered_at=None, started_at=None, profile=first_profile(self.book, row),
         )  # fmt: skip
         if row.run in self.book.paused:
             self.move(row, Move.HOLD, due_at=None)
+
+    def amend(self, row: TaskRow, **fields: Any) -> None:
+        """Set fields by which the book counts or orders a task, whose state stays."""
+        self.note(row)
+        self.book.leave(row)
+        for name, value in fields.items():
+            setattr(row, name, value)
+        if row.ref in self._changed:
+            self._changed[row.ref].relined = True
+        self.book.enter(row)
 
     def room_for(self, row: TaskRow) -> float:
         """Return how many more tasks like this one may go on in their run."""

@@ -14,8 +14,8 @@ from warrener.messages.submissions import RunRequest
 from warrener.runs import RunState
 from warrener.states import State
 from warrener.store import Changes
+from warrener.store.admin_files import FileVersion
 from warrener.store.intents import What, Wish
-from warrener.store.targets import TargetsRow
 from warrener.values.json_text import Json, compact
 from warrener.workflows.definition import Definition
 from warrener.workflows.submission import definition_row
@@ -27,7 +27,7 @@ ON_HPC = {"job": {"argv": ["true"], "target": "hpc"}}
 
 
 def apply(rig: Rig, version: int, **file: Any) -> None:
-    row = TargetsRow(version, compact(file), "ada", rig.now)
+    row = FileVersion(version, compact(file), "ada", rig.now)
     rig.do(lambda tx: tx.targets.add(row))
 
 

@@ -101,12 +101,12 @@ class Deployment:
 
     def _order(self, one: Scheduler) -> None:
         word = self._chance.choice(("tape", "tape*2"))
-        if not one.epochs or one.limits.lacking(word, {}):
-            one.limits.want(word, 1)
-            return
         run = RunId(f"{next(self._numbers):016}")
-        shard = self._chance.choice(list(one.epochs))
+        shard = self._chance.choice(list(one.epochs) or [0])
         row = task_row(run, 0, shard=shard, lane=Lane(f"{word}@job"), state=State.RUNNING)
+        if not one.epochs or one.limits.lacking(row, row.line, NOW):
+            one.limits.want(row, row.line, 1, ("limit", "tape"), NOW)
+            return
         one.rows.append(row)
         one.limits.count(row.limits, 1)
         self._write(one, Changes(epochs=one.epochs, new_tasks=[row]))
@@ -137,7 +137,7 @@ class Deployment:
         found = at_once(self._store.transact(lambda tx: trade(tx, one.name, one.epochs, asked)))
         if limits is one.limits:
             limits.caps = {name: cap for name, (cap, _) in found.items()}
-            limits.ask_anew()
+            limits.wants.clear()
 
 
 @pytest.mark.parametrize("seed", some(range(1_000), 25))

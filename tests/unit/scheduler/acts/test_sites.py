@@ -13,8 +13,8 @@ from warrener.kinds import Kind
 from warrener.messages.hints import LaneDemand
 from warrener.messages.orders import Grant, RunSite
 from warrener.messages.reports import Outcome
-from warrener.rules.placing import MAX_PASSED_OVER
 from warrener_services.scheduler.acts.placing.demand import _described
+from warrener_services.scheduler.acts.placing.release import MOST_STEPS
 
 FILES = {"argv": ["x"], "outputs": ["x"]}
 STAGE = {"stage": [{"from": "x", "to": "file:/x"}]}
@@ -79,7 +79,7 @@ def test_a_run_that_begins_at_a_target_has_its_folder_where_the_rest_can_work(
 @pytest.mark.parametrize("site", ["west", "misspelt"])
 def test_tasks_that_wait_for_their_site_hide_no_others(rig: Rig, site: str) -> None:
     east, west = hired(rig, "east"), hired(rig, "west")
-    rig.submit({f"t{n}": job(site=site, priority=9) for n in range(MAX_PASSED_OVER + 10)})
+    rig.submit({f"t{n}": job(site=site, priority=9) for n in range(MOST_STEPS + 10)})
     rig.crash()
     rig.deliver(east.beat(), west.beat())
     rig.submit({"other": job(priority=0)})

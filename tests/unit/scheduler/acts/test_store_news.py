@@ -38,12 +38,12 @@ def test_age_lifts_what_waits_in_the_window(rig: Rig) -> None:
 
 def test_age_lifts_what_waits_in_the_store_alone(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(store_news, "LIFTED_A_LOOK", 1)
-    old = rig.submit({"old": call(priority=3)})
+    old = rig.submit({"old": call()})
     rig.wait(seconds=1)
     for number in range(45):
-        rig.submit({f"t{n}": call() for n in range(100)}, RunRequest(key=f"many-{number}"))
+        rig.submit({f"t{n}": call(deadline="1h") for n in range(100)}, RunRequest(key=f"many-{number}"))
     assert TaskRef(old, 0) not in rig.engine.book.ready
     rig.wait(minutes=10)
     rig.check()
-    assert rig.task(old).level == 5
+    assert rig.task(old).level == 4
     assert TaskRef(old, 0) in rig.engine.book.ready

@@ -28,7 +28,14 @@ def ready(n: int, level: int = 5, age: int = 0) -> TaskRow:
 
 
 def drained(window: Window) -> list[int]:
-    return [row.n for row in iter(window.pop, None)]
+    return [row.n for row in iter(lambda: pop(window), None)]
+
+
+def pop(window: Window) -> TaskRow | None:
+    first = window.first
+    if first is not None:
+        window.discard(first.ref)
+    return first
 
 
 def test_the_best_goes_first() -> None:
@@ -36,7 +43,7 @@ def test_the_best_goes_first() -> None:
     for row in (ready(1, level=5), ready(2, level=0), ready(3, level=5, age=9)):
         assert window.push(row) == []
     assert drained(window) == [2, 3, 1]
-    assert window.pop() is None
+    assert pop(window) is None
 
 
 def test_a_row_moves_to_its_new_turn() -> None:
@@ -58,19 +65,11 @@ def test_two_rows_of_one_task_with_one_turn_are_one() -> None:
     assert drained(window) == [1]
 
 
-def test_what_is_not_ready_any_more_is_left_out() -> None:
-    window, row = Window(), ready(1)
-    window.push(row)
-    row.state = State.CANCELLED
-    assert window.pop() is None
-    assert len(window) == 0
-
-
 def test_what_was_put_back_comes_again() -> None:
     window = Window()
     for n in range(3):
         window.push(ready(n, level=n))
-    first = window.pop()
+    first = pop(window)
     assert first is not None
     window.put_back([first])
     assert drained(window) == [0, 1, 2]
@@ -123,7 +122,7 @@ def test_a_window_over_a_store_pops_like_one_sorted_list(steps: list[tuple[Any, 
                 store[row.ref] = row
                 pushed(row)
             case "pop" | "put back":
-                popped = window.pop()
+                popped = pop(window)
                 first = min(rows, key=turn_of, default=None)
                 assert popped is first
                 if popped is not None and what == "pop":

@@ -10,6 +10,7 @@ from warrener.errors import Cause, InvalidWorkflow, TaskFailed
 from warrener.ids import TaskRef, new_run_id
 from warrener.kinds import MAX_OUTPUT_BYTES
 from warrener.messages.submissions import RunRequest
+from warrener.rules.ordering import DEFAULT_PRIORITY
 from warrener.rules.retries import next_delay
 from warrener.runs import FINAL, RunState
 from warrener.states import Move, State
@@ -18,7 +19,7 @@ from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
 from warrener.values.json_text import compact
 from warrener.workflows.definition import MOST_WITHIN, Definition
-from warrener.workflows.fields.policy import DEFAULT_PRIORITY, is_said, policy_of
+from warrener.workflows.fields.policy import is_said, policy_of
 from warrener.workflows.mending.revision import has_grown_from
 from warrener.workflows.submission import Planner, make_run
 from warrener_services.scheduler.acts.large_runs import is_large
@@ -145,7 +146,7 @@ def _new_child(tick: Tick, row: TaskRow) -> RunRow:
     child.shard = parent.shard  # one scheduler has both
     child.id = new_run_id(tick.now, parent.shard, tick.terms.rng)
     child.key, child.parent, child.parent_n = child.id, row.run, row.n
-    child.logical_time = parent.logical_time
+    child.logical_time, child.task_class = parent.logical_time, policy_of(row.policy).task_class or None
     planner = Planner(definition)
     try:
         plan = tick.fitted(planner.plan(child, request.params))

@@ -23,6 +23,8 @@ from warrener.workflows.fields.policy import is_said
 from warrener.workflows.packed import cases_of
 from warrener.workflows.throttles import works_within
 from warrener_services.scheduler.acts.large_runs import LARGE_TASKS
+from warrener_services.scheduler.acts.placing.concurrency import in_the_way
+from warrener_services.scheduler.acts.placing.keeping import reline
 from warrener_services.scheduler.tick.tick import Tick
 
 from .adding import grown_by
@@ -62,6 +64,9 @@ def on_intent(tick: Tick, intent: Intent) -> bool:
         return False
     if intent.what in _OF_ENDS and tick.finished:
         close(tick)
+    if intent.what in REOPENING and (says := in_the_way(tick, run)):
+        _keep(tick, intent, says)
+        return True
     if _goes_on_in_parts(run, intent):
         begin_pause(tick, run)  # so that nothing of it begins until all parts are written
         tick.runs.grow(run, intent)
@@ -89,7 +94,7 @@ def carry_out(tick: Tick, run: RunRow, intent: Intent) -> bool:
             return False
     except Unfit as error:
         problem = storable(str(error))  # it may repeat what somebody has sent
-    if intent.what != "release":
+    if intent.what not in ("release", "reline"):
         _keep(tick, intent, problem)
     return True
 
@@ -197,6 +202,7 @@ def retry_run(tick: Tick, run_id: RunId) -> None:
     if run is None or run.state not in (RunState.FAILED, RunState.CANCELLED):
         return
     if not run.tasks:  # the run ended before it was expanded
+        run.blocked = None
         tick.runs.move(run, RunMove.REPLAN)
         return
     course = _whole(tick, run)
@@ -409,6 +415,7 @@ _ACTS: Mapping[str, Callable[[Tick, RunRow, Intent], bool]] = {
     "approve": _answer,
     "reject": _answer,
     "halt": _halt,
+    "reline": reline,
     "pause": lambda tick, run, _: pause(tick, run),
     "resume": lambda tick, run, _: resume(tick, run),
     "release": lambda tick, run, _: run.state in FINAL or let_go(tick, run),

@@ -29,6 +29,7 @@ from warrener.workflows.templates.filters import Budget, TemplateProblem
 from warrener_services.scheduler.acts.sections import written
 from warrener_services.scheduler.book.maps import OpenMap, Pattern
 from warrener_services.scheduler.book.soundness import sound
+from warrener_services.scheduler.tick.profiles import has_short_line
 from warrener_services.scheduler.tick.tick import Tick
 
 from .cancelling import cancel_task
@@ -276,9 +277,9 @@ def _read_file(tick: Tick, row: MapRow, pattern: Pattern, run: RunRow) -> None:
 def _begin_some(tick: Tick, one: OpenMap, pattern: Pattern, run: RunRow) -> None:
     """Begin as many items as there is room for."""
     row = one.row
-    line = tick.book.window(pattern.task.line)
+    is_short = has_short_line(tick.book, one.last or pattern.task)
     # Others would wait for the throttle of their run, each as a row.
-    number = min(room(row, one.bounds, is_line_short=line.is_short), tick.room_for(pattern.task))
+    number = min(room(row, one.bounds, is_line_short=is_short), tick.room_for(pattern.task))
     begun = 0
     while begun < number and _has_items(tick, one):
         if tick.full or tick.is_long:  # items with inner runs make many tasks each
@@ -347,12 +348,13 @@ def _begin_behind(tick: Tick, one: OpenMap, pattern: Pattern, item: Json, before
 def _item(one: OpenMap, pattern: Pattern, name: str) -> TaskRow:
     """Return the row of the next item of a map."""
     like = pattern.task
-    return TaskRow(
+    one.last = TaskRow(
         run=like.run, n=one.row.first + one.row.made, shard=like.shard, name=name, kind=like.kind, lane=like.line,
         workflow=like.workflow, section=UNWRITTEN, templated=False, policy=pattern.policy, priority=like.priority,
         weight=like.weight, deadline_at=like.deadline_at, fanout=pattern.followers, state=State.WAITING, unmet=0,
-        level=like.level, minus_path_s=like.minus_path_s, project=like.project, parent=like.n,
+        level=like.level, minus_path_s=like.minus_path_s, project=like.project, parent=like.n, owner=like.owner,
     )  # fmt: skip
+    return one.last
 
 
 def _read(tick: Tick, one: OpenMap) -> Pattern | None:

@@ -51,7 +51,7 @@ def begin_reader(tick: Tick, pattern: Pattern, n: int) -> None:
         workflow=like.workflow, section=compact(_first_order(tick, pattern).body()), templated=False,
         policy=policy.model_dump_json(exclude_defaults=True), priority=like.priority, weight=1,
         deadline_at=like.deadline_at, fanout=0, state=State.WAITING, unmet=0, level=like.level,
-        minus_path_s=like.minus_path_s, project=like.project, parent=like.n,
+        minus_path_s=like.minus_path_s, project=like.project, parent=like.n, owner=like.owner,
     )  # fmt: skip
     tick.insert(row)
     tick.make_ready(row, Move.NEEDS_MET)

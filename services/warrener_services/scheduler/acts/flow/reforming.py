@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator, Mapping
+from datetime import datetime
 from operator import attrgetter
 from typing import Any
 
 from warrener.ids import TaskRef
 from warrener.kinds import Kind
+from warrener.rules.ordering import aged_level
 from warrener.states import Move, State
 from warrener.store.tasks import TaskRow
 from warrener.values.json_text import Json, compact
@@ -45,6 +47,13 @@ def take_urgency(tick: Tick, row: TaskRow, like: TaskRow) -> None:
         tick.make_ready(row, Move.NEEDS_MET)
     elif was is State.DEFERRED and row.kind == Kind.WORKFLOW:
         pass_urgency_down(tick, row, with_priority=row.priority != priority)
+
+
+def keep_ages(tick: Tick, ages: Iterable[tuple[TaskRow, datetime]]) -> None:
+    """Let tasks that stand in line anew keep the time that they have waited."""
+    for row, ready_at in ages:
+        if row.state is State.READY and row.ready_at != ready_at:
+            tick.amend(row, ready_at=ready_at, level=aged_level(row.priority, tick.now - ready_at))
 
 
 def fits_its_items(row: TaskRow, like: TaskRow) -> bool:

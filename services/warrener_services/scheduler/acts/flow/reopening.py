@@ -288,6 +288,7 @@ def reopen_run(tick: Tick, run: RunRow) -> None:
 
 def _open(tick: Tick, run: RunRow, course: Course, again: set[int]) -> None:
     """Let a run go on; what had decided its end is forgotten, unless that task keeps its end."""
+    tick.book.anchors.pop(run.id, None)
     if run.state in FINAL_RUNS:
         reopen_run(tick, run)
     if not any(is_said(row.policy, "decides") and n not in again for n, row in course.rows.items()):

@@ -27,6 +27,7 @@ from warrener.workflows.mending.forms import has_other_course, has_other_form, h
 from warrener.workflows.mending.revision import added_in
 from warrener.workflows.planning import Plan, TaskPlan
 from warrener.workflows.submission import facts_of
+from warrener_services.scheduler.acts.flow.reforming import keep_ages
 from warrener_services.scheduler.acts.large_runs import LARGE_TASKS, task_row
 from warrener_services.scheduler.acts.placing.paths import longest_paths
 from warrener_services.scheduler.acts.submissions import deadline_above
@@ -110,6 +111,7 @@ def revise(
     if run.state in FINAL and not opened:
         raise Unfit("no task of it failed, or has another form")
     refuse_busy(whole.at_work(opened))
+    ages = [(row, row.ready_at) for row in course.rows.values() if row.state is State.READY and row.ready_at]
     _take_over(tick, run, revision)
     reshaped = {revision.after[name].n for name in reworked} & opened
     for task in revision.after.values():
@@ -130,6 +132,7 @@ def revise(
             reform_queued(tick, course.rows[n], items)
     for row in gone:
         _take_out(tick, run, row)
+    keep_ages(tick, ages)
 
 
 def _refuse_begun(tick: Tick, revision: Revision, rows: Iterable[TaskRow]) -> None:

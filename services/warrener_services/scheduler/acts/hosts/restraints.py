@@ -20,7 +20,7 @@ def look_at_restraints(tick: Tick) -> None:
     if not restraints.doubted and restraints.looked_at is not None and tick.now - restraints.looked_at < LOOK_EVERY:
         return
     restraints.looked_at, restraints.doubted = tick.now, False
-    restraints.drains = {(drain.what, drain.name): drain for drain in tick.tx.restraints.drains()}
+    restraints.take_in(tick.tx.restraints.drains(), tick.now)
     restraints.penalties = _with_own(tick, {one.host: one for one in tick.tx.restraints.penalties()})
     for penalty in [one for one in restraints.penalties.values() if one.lapsed(tick.now)]:
         clear_penalty(tick, penalty.host)

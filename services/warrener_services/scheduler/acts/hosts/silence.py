@@ -11,6 +11,7 @@ from itertools import islice
 
 from warrener.messages.heartbeats import MISSED_AFTER
 from warrener.rules.alerts import Alert, AlertKind
+from warrener.runs import site_name
 from warrener.states import Move, State
 from warrener.store import Transaction
 from warrener.store.alerts import AlertFilter
@@ -68,7 +69,8 @@ def _lose(tick: Tick, silent: set[str]) -> None:
 def _tell(tick: Tick, name: str) -> None:
     worker = tick.book.fleet.get(name)
     host, site = ("", "") if worker is None else (worker.host, worker.site)
-    if tick.book.fleet.left_at(name) is not None or tick.book.fleet.restraints.drain_of(name, host) is not None:
+    drained = {("worker", name), ("host", host), ("site", site_name(site))} & tick.book.fleet.restraints.drains.keys()
+    if tick.book.fleet.left_at(name) is not None or drained:
         return
     tick.book.missing.add(name)
     where = f" on {host}" if host else ""

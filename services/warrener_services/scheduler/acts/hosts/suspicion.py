@@ -30,7 +30,7 @@ from datetime import timedelta
 from warrener.errors import Cause
 from warrener.ids import AttemptRef, BootId, TaskRef, WorkerName
 from warrener.kinds import Kind
-from warrener.rules.placing import SUSPECT
+from warrener.rules.fleet.penalties import SUSPECT
 from warrener.states import HELD, Move
 from warrener.store.restraints import Death
 from warrener.store.tasks import TaskRow

@@ -12,18 +12,21 @@ import json
 from collections.abc import Sequence
 
 from warrener.errors import TaskFailed
+from warrener.messages.heartbeats import resources_of
+from warrener.rules.placing.amounts import MIB
 from warrener.rules.retries import GROWS, Failure, Grown, names_of
 from warrener.store.tasks import TaskRow, failed_tries
 from warrener.values.json_text import compact
+from warrener.values.sizes import binary_size_text
 from warrener.workflows.attempts import memory_bytes, with_memory
 from warrener.workflows.fields.policy import policy_of
 from warrener_services.scheduler.acts.sections import section_for
 from warrener_services.scheduler.tick.tick import Tick
 
 
-def body_of(tick: Tick, row: TaskRow) -> str:
-    """Return the section of a task's present attempt; raises TaskFailed if its templates cannot be filled in."""
-    section = _rendered(tick, row, row.attempt)
+def body_of(tick: Tick, row: TaskRow, attempt: int) -> str:
+    """Return the section of a task's present or next attempt; raises TaskFailed if its templates are at fault."""
+    section = _rendered(tick, row, attempt)
     if not row.tries or not _grows(row, "memory"):
         return section
     return compact(with_memory(json.loads(section), policy_of(row.policy).retry, _failed(tick, row)))
@@ -58,9 +61,15 @@ def outgrown(tick: Tick, row: TaskRow, cause: str) -> str | None:
     if what is None or not _grows(row, what):
         return None
     first = policy.timeout_s if what == "timeout" else memory_bytes(json.loads(_rendered(tick, row, row.attempt)))
-    if first is None or policy.retry.amount(what, first, (*_failed(tick, row), names_of(cause))) is not None:
+    if first is None:
         return None
-    return f"it is not tried again, because its {what} cannot grow any more"
+    grown = policy.retry.amount(what, first, (*_failed(tick, row), names_of(cause)))
+    if grown is None:
+        return f"it is not tried again, because its {what} cannot grow any more"
+    sizes = [resources_of(one.has, is_elsewhere=one.outlives).memory_mib for one in tick.book.fleet.known_of(row.lane)]
+    if what == "memory" and sizes and grown > max(sizes) * MIB:
+        return f"it is not tried again, because no worker has {binary_size_text(int(grown))} of memory"
+    return None
 
 
 def _rendered(tick: Tick, row: TaskRow, attempt: int) -> str:

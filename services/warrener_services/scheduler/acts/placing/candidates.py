@@ -1,61 +1,133 @@
-"""Candidates and places: the ready tasks of a lane and its workers, as the rule of placement sees them."""
+"""Candidates and places: the ready tasks of a lane and its workers, as the rules of placement see them."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+import math
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from functools import lru_cache
+from operator import attrgetter
+from typing import Any
 
 from warrener.ids import TaskRef
-from warrener.rules.credit import LONG
-from warrener.rules.placing import Candidate, Place
+from warrener.messages.heartbeats import resources_of
+from warrener.rules.fleet.penalties import SUSPECT
+from warrener.rules.placing.amounts import Amounts
+from warrener.rules.placing.costs import Attribute, Bias, Candidate, Place, delay_ms, misfit
+from warrener.rules.profiles import read_profile
+from warrener.states import State
 from warrener.store.tasks import TaskRow
+from warrener.workflows.fields.placement import Togetherness
 from warrener.workflows.fields.policy import policy_of
+from warrener.workflows.matching import belonging, candidate_of
 from warrener_services.scheduler.acts.hosts.suspicion import hosts_of_suspects
-from warrener_services.scheduler.acts.sites import site_of
+from warrener_services.scheduler.book.book import Book
 from warrener_services.scheduler.book.fleet.workers import KnownWorker
-from warrener_services.scheduler.book.soundness import IMPOSSIBLE, has_possible_numbers, set_aside
 from warrener_services.scheduler.tick.tick import Tick
 
-from .paths import expected_s
-
-_LONG_S = LONG.total_seconds()
-
-
-def candidates(
-    tick: Tick, ready: Iterable[TaskRow], workers: Sequence[KnownWorker], taken: dict[TaskRef, TaskRow]
-) -> Iterator[Candidate]:
-    """Take the next ready task of a lane whenever one is asked for; `taken` gets their rows."""
-    deaths = tick.book.deaths
-    sites = {worker.site for worker in workers}
-    for row in ready:
-        if tick.book.is_aside(row.ref, tick.now):
-            continue
-        if not has_possible_numbers(row):  # the row was damaged while it waited
-            set_aside(tick.book, row.ref, IMPOSSIBLE, tick.now)
-            continue
-        tick.doing = row.ref
-        taken[row.ref] = row
-        seconds = expected_s(tick.book.history, row)  # raises here, where the row is known, if the store has nonsense
-        site = site_of(tick, row)
-        yield Candidate(
-            row.ref,
-            row.weight,
-            seconds if seconds is not None and seconds >= _LONG_S else None,
-            None if sites == {site} else site,
-            row.attempt == 0 and policy_of(row.policy).grace_s is not None,
-            len(deaths[row.ref]) if row.ref in deaths else 0,
-            seconds is not None,
-        )
+_DOUBT_MS = 600_000
+"""The cost of a worker that did not take the last order which was for it alone."""
+_NOWHERE = ""
 
 
-def places(tick: Tick, workers: Sequence[KnownWorker]) -> Iterator[Place]:
-    """Return the workers that are heard, with what they hold for us and for other schedulers."""
-    elsewhere = tick.book.peers.used(tick.now)
-    suspected = hosts_of_suspects(tick)
-    for worker in workers:
-        if not tick.book.fleet.is_heard(worker.name, tick.now):
-            continue
-        used = tick.book.used.get(worker.name, 0) + elsewhere.get(worker.name, 0)
-        doubted = tick.book.fleet.is_doubted(worker.name, tick.now)
-        yield Place(
-            worker.name, worker.site, worker.slots, used, doubted, worker.host, has_suspect=worker.host in suspected
-        )
+def plain_candidate(book: Book, row: TaskRow, need: Amounts, site: str | None) -> Candidate:
+    """Return a task as far as all of its line are alike, but for their preferences."""
+    return _candidate(row.policy, need, site, belongs_to(book, row))
+
+
+@lru_cache(maxsize=4096)
+def _candidate(policy: str, need: Amounts, site: str | None, belongs: frozenset[str]) -> Candidate:
+    return candidate_of(policy_of(policy), need, site, belongs)
+
+
+def belongs_to(book: Book, row: TaskRow) -> frozenset[str]:
+    """Return those of a task's class, owner and project that have dedicated workers."""
+    if not book.fleet.dedications:
+        return frozenset()
+    return belonging(policy_of(row.policy).task_class, row.owner, row.project) & book.fleet.dedications
+
+
+def biases(tick: Tick, row: TaskRow) -> Iterator[Bias]:
+    """Yield what follows for the place of a task from those of other tasks."""
+    policy = policy_of(row.policy)
+    if len(tick.book.deaths.get(row.ref, ())) >= SUSPECT:
+        yield Bias("host", tuple((host, None) for host in sorted(hosts_of_suspects(tick))))
+    if (spread := policy.spread) is not None:
+        others = (one for one in tick.book.company.get(row.run, {}).values() if policy_of(one.policy).spread)
+        counts = Counter(_value(tick, one.worker, spread.by) for one in others)
+        most = spread.max or math.inf
+        yield Bias(spread.by, tuple((at, None if n >= most else n * spread.weight * 1000) for at, n in counts.items()))
+    if (together := policy.together) is not None and (anchor := _anchor(tick, row, together)) is not None:
+        yield Bias(together.by, ((anchor, 0),), None if together.must else together.weight * 1000)
+
+
+def _anchor(tick: Tick, row: TaskRow, together: Togetherness) -> Attribute | None:
+    """Return the place that a task belongs to; None while it is free to choose."""
+    anchors, key = tick.book.anchors.setdefault(row.run, {}), (together.tasks, together.by)
+    if key in anchors:
+        return anchors[key]
+    if together.tasks:
+        numbers = tick.tx.tasks.numbers_by_name(row.run, together.tasks)
+        stored = tick.tx.tasks.load([TaskRef(row.run, n) for n in numbers.values()])
+        rows = sorted(map(tick.row, stored.values()), key=lambda one: together.tasks.index(one.name))
+        worker = next((one.worker for one in rows if one.worker), None)
+    else:
+        going = [one for one in tick.book.company.get(row.run, {}).values() if _binds(one)]
+        if going:
+            return _value(tick, going[0].worker, together.by)
+        done = (one for one in tick.finished if one.run == row.run and one.state is State.SUCCEEDED and _binds(one))
+        worker = next((one.worker for one in done), None) or tick.tx.tasks.first_together(row.run)
+    found = None if worker is None else _value(tick, worker, together.by)
+    if found not in (None, _NOWHERE) and found is not None:
+        anchors[key] = found
+    return found
+
+
+def _binds(row: TaskRow) -> bool:
+    together = policy_of(row.policy).together
+    return together is not None and not together.tasks
+
+
+def _value(tick: Tick, name: str | None, attribute: str) -> Attribute:
+    worker = tick.book.fleet.get(name or "")
+    return _NOWHERE if worker is None else worker.attributes.get(attribute, _NOWHERE)
+
+
+def places(tick: Tick, workers: Sequence[KnownWorker]) -> list[Place]:
+    """Return the workers that are heard and described, less what they hold for us and for other schedulers."""
+    book, fleet, now = tick.book, tick.book.fleet, tick.now
+    elsewhere = book.peers.used(now)
+    resources: list[Mapping[Any, Sequence[int]]] = [book.resources, *(one.resources for one in book.peers.demands(now))]
+    found = []
+    for worker in sorted(workers, key=attrgetter("name"), reverse=True):
+        if worker.is_described and fleet.is_heard(worker.name, now):
+            name, place = worker.name, bare_place(worker, worker.slots)
+            place.free = Amounts(worker.slots - book.used.get(name, 0) - elsewhere.get(name, 0), *place.whole[1:])
+            for taken in resources:
+                if name in taken:
+                    place.free = place.free.minus(Amounts(*taken[name]))
+            penalty = fleet.restraints.penalties.get(worker.host)
+            strikes = (0, 0.0) if penalty is None else (penalty.strikes, (now - penalty.at).total_seconds())
+            place.delay_ms = delay_ms(worker.load, *strikes) + _DOUBT_MS * fleet.is_doubted(name, now)
+            place.closes_in_s = fleet.restraints.closes_in_s(worker, now)
+            found.append(place)
+    # Schedulers hear late of one another's orders, so each begins with other workers among equal ones.
+    first = len(found) * sum(other < book.peers.name for other in book.peers.others) // (len(book.peers.others) + 1)
+    return found[first:] + found[:first]
+
+
+def bare_place(worker: KnownWorker, slots: int) -> Place:
+    """Return a worker with so many slots as a place without any task."""
+    whole = Amounts(slots, *resources_of(worker.has, is_elsewhere=worker.outlives)[1:])
+    return Place(
+        worker.name, whole, whole, worker.site, worker.attributes, 0, worker.dedicated, worker.cached, worker.speed
+    )
+
+
+def lacks(worker: KnownWorker, row: TaskRow) -> str | None:
+    """Say what a worker lacks for a task that was ordered from it: it may have begun again with other attributes."""
+    if not worker.is_described:
+        return None
+    need = read_profile(row.profile).need._replace(slots=1)
+    belongs = belonging(policy_of(row.policy).task_class, row.owner, row.project) if worker.dedicated else frozenset()
+    return misfit(_candidate(row.policy, need, None, belongs), bare_place(worker, 1))

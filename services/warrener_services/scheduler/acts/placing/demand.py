@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterator
 from datetime import timedelta
 from heapq import nlargest
 from itertools import islice
@@ -10,20 +11,28 @@ from itertools import islice
 import structlog
 
 from warrener.ids import is_name
-from warrener.lanes import BOUND, Lane, lane_in, limits_in
+from warrener.lanes import BOUND, Lane
 from warrener.messages.hints import Demand, LaneDemand
 from warrener.runs import site_name
+from warrener.store.tasks import TaskRow
 from warrener.values.bounds import LONGEST_S
+from warrener.workflows.matching import names_of_task
+from warrener_services.scheduler.acts.placing import reserving
+from warrener_services.scheduler.acts.placing.allowance import wanted, within_limits
+from warrener_services.scheduler.book.lines import LIMIT, MATCH, RATE, blocked_on
 from warrener_services.scheduler.book.peers import AGAIN_EVERY, ALONE_EVERY, AT_ONCE, TELL_EVERY
-from warrener_services.scheduler.book.window import Window
 from warrener_services.scheduler.tick.tick import Tick
 
 log = structlog.get_logger(__name__)
 
 _MOST_LANES = 1_000
 """How many lanes a message names, those with the most work first. A longer message could not be read."""
+_MOST_QUEUED = 10_000
 _MOST_SITES = 1_000
 """The same for the sites of a lane: workflows can name any."""
+
+
+_MOST_WORKERS = 2_000
 
 
 def tell(tick: Tick) -> None:
@@ -40,7 +49,13 @@ def tell(tick: Tick) -> None:
     slots = {lane: heard[lane] for lane in islice(dict.fromkeys((*lanes, *heard)), _MOST_LANES)}
     heaviest = _heaviest(tick)
     described = {lane: _described(tick, lane, demand, heaviest.get(lane, 1)) for lane, demand in lanes.items()}
-    tick.out.hint("demand", Demand(scheduler=peers.name, lanes=described, used=used, slots=slots))
+    speeds = ((worker.name, worker.speed) for worker in tick.book.fleet if worker.speed != 1)
+    demand = Demand(
+        scheduler=peers.name, lanes=described, used=used, slots=slots, speeds=dict(islice(speeds, _MOST_WORKERS)),
+        resources=dict(islice(tick.book.resources.items(), _MOST_WORKERS)),
+        reserved=dict(islice(reserving.told(tick), _MOST_WORKERS // 10)),
+    )  # fmt: skip
+    tick.out.hint("demand", demand)
     peers.told(lanes, tick.now)
 
 
@@ -55,21 +70,23 @@ def _worth_sharing(tick: Tick, lanes: dict[Lane, LaneDemand], since: timedelta) 
 def _lanes(tick: Tick) -> dict[Lane, LaneDemand]:
     book = tick.book
     found: dict[Lane, LaneDemand] = {}
-    ready: Counter[Lane] = Counter()
-    for line, window in book.windows.items():
-        ready[lane_in(line)] += _able(tick, line, window)
-    for lane in book.lanes.keys() | ready.keys():
+    for lane in book.lanes.keys() | book.lines.lanes.keys():
         in_flight = max(0, book.lanes[lane].in_flight if lane in book.lanes else 0)
-        demand = LaneDemand(in_flight=in_flight, ready=ready[lane])
-        if demand.total:
-            found[lane] = demand
+        book.lines.fronts(book.lines.lanes[lane])
+        ready, weight = wanted(book, lane)
+        if in_flight or book.lines.lanes[lane].lines:
+            found[lane] = LaneDemand(in_flight=in_flight, ready=ready, weight=weight)
     return dict(nlargest(_MOST_LANES, found.items(), key=lambda one: one[1].total))
 
 
-def _able(tick: Tick, line: Lane, window: Window) -> int:
-    """Return how many tasks of a line could begin as far as their limits allow it."""
-    limits = limits_in(line)
-    return min(len(window), tick.book.limits.room(limits)) if limits else len(window)
+def _queued(tick: Tick, lane: Lane) -> Iterator[TaskRow]:
+    """Yield the ready tasks that more workers could start, if they are like those that are there."""
+    pauses = tick.book.fleet.restraints.pauses
+    for line in tick.book.lines.lanes[lane].lines.values():
+        word, first = blocked_on(line), line.window.first
+        is_paused = bool(pauses) and first is not None and not pauses.isdisjoint(names_of_task(first))
+        if not is_paused and word not in (LIMIT, RATE) and not (word == MATCH and line.profile.asks):
+            yield from islice(line.window, within_limits(tick.book, line))
 
 
 def _heaviest(tick: Tick) -> dict[Lane, int]:
@@ -85,8 +102,7 @@ def _described(tick: Tick, lane: Lane, demand: LaneDemand, heaviest: int) -> Lan
     """Add the facts by which workers and `elastic` give slots to a lane."""
     book = tick.book
     load = book.lanes.get(lane)
-    lines = [(line, window) for line, window in book.windows.items() if lane_in(line) == lane]
-    ready = [row for line, window in lines for row in islice(window, _able(tick, line, window))]
+    ready = list(islice(_queued(tick, lane), _MOST_QUEUED))
     weights = [row.weight for row in ready]
     sites: Counter[str] = Counter()
     if lane in BOUND:
@@ -100,6 +116,7 @@ def _described(tick: Tick, lane: Lane, demand: LaneDemand, heaviest: int) -> Lan
             "sites": dict(sites.most_common(_MOST_SITES)),
             "heaviest": max([heaviest, *weights]),
             "oldest_s": min(max((tick.now - oldest).total_seconds(), 0.0), LONGEST_S),
+            "method": load.method if load else "",
             "mean_s": load.typical_s if load else 0.0,
         }
     )

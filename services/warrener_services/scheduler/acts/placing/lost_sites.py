@@ -13,6 +13,7 @@ from warrener.lanes import BOUND
 from warrener.states import IN_FLIGHT, State
 from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
+from warrener_services.scheduler.acts.placing.keeping import reline_soon
 from warrener_services.scheduler.acts.sites import uses_folder
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -30,6 +31,7 @@ def leave_lost_sites(tick: Tick) -> None:
         if run is not None:
             run.site = None
             del tick.book.sites[run_id]
+            reline_soon(tick, run_id)
 
 
 def leave_if_lost(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None:
@@ -41,3 +43,4 @@ def leave_if_lost(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None:
     if not any(worker.site == site for lane in BOUND for worker in tick.book.fleet.of_lane(lane, tick.now)):
         run.site = None
         del tick.book.sites[run.id]
+        reline_soon(tick, run.id)

@@ -15,43 +15,58 @@ from warrener.lanes import Lane
 from warrener.messages.keys import HEADER
 from warrener.messages.orders import Orders
 from warrener.messages.topology import ORDERS
-from warrener.rules.credit import bundle_size
+from warrener.rules.credit import LONG, bundle_size
 from warrener.rules.ordering import TOP
 from warrener.store.tasks import TaskRow
 from warrener.values.json_text import compact
 from warrener.workflows.fields.policy import policy_of
 from warrener_services.scheduler.acts.hosts.suspicion import is_apart
 from warrener_services.scheduler.acts.usage import last_progress
-from warrener_services.scheduler.book.book import LaneLoad
+from warrener_services.scheduler.book.book import Book
+from warrener_services.scheduler.book.limits import OwnPortions
 from warrener_services.scheduler.tick.tick import Tick
 
 from .bodies import body_of, policy_for
-from .room import LIVES
 
 MAX_BUNDLE_BYTES = 512 * 1024
 """The largest sum of the sections of a bundle, as JSON in ASCII; a message may hold twice as much."""
 
 
-def order_again(tick: Tick, row: TaskRow) -> None:
-    """Send the order that keeps a worker free, or repeat it, as each one lives only for a while."""
-    send(tick, [row], lanes.of_worker(row.worker or ""), lives=LIVES)
+def send_all(tick: Tick, ordered: Sequence[tuple[TaskRow, float | None]], lane: Lane, workers: int) -> None:
+    """Send the orders of a release, each with its expected run time. Those for one worker, and long ones, go alone."""
+    for row, _ in ordered:
+        if row.worker is not None:  # a heavy order that nobody wants any more must not keep its worker waiting
+            tick.doing = row.ref
+            send(tick, [row], lanes.of_worker(row.worker), lives=tick.terms.order_timeout if row.weight > 1 else None)
+    tick.doing = None
+    light, are_known, long_s = [], True, LONG.total_seconds()
+    for row, seconds in ordered:
+        if row.worker is None and seconds is not None and seconds >= long_s:
+            send(tick, [row], lane)
+        elif row.worker is None:
+            light.append(row)
+            are_known = are_known and seconds is not None
+    for bundle in bundles(tick.book, light, lane, workers, are_known=are_known):
+        send(tick, bundle, lane)
 
 
-def is_direct(row: TaskRow) -> bool:
+def is_direct(row: TaskRow, limits: OwnPortions) -> bool:
     """Tell whether a worker may start this task without a claim."""
-    if row.limits or row.weight != 1 or row.worker is not None:
+    if (row.limits and limits.are_strict(row.limits)) or row.weight != 1 or row.worker is not None:
         return False
     return row.kind == Kind.CALL and not policy_of(row.policy).once
 
 
-def bundles(rows: Sequence[TaskRow], load: LaneLoad, workers: int, *, are_known: bool) -> Iterator[list[TaskRow]]:
+def bundles(
+    book: Book, rows: Sequence[TaskRow], lane: Lane, workers: int, *, are_known: bool
+) -> Iterator[list[TaskRow]]:
     """Bundle the orders of a lane: claimed and urgent orders travel alone, direct ones as `bundle_size` says."""
-    light = [row for row in rows if is_direct(row) and row.level != TOP and not row.templated]
+    light = [row for row in rows if is_direct(row, book.limits) and row.level != TOP and not row.templated]
     chosen = {id(row) for row in light}
     for row in rows:
         if id(row) not in chosen:
             yield [row]
-    mean = timedelta(seconds=load.mean_s)
+    mean = timedelta(seconds=book.lanes[lane].mean_s)
     size = bundle_size(orders=len(light), workers=workers, mean=mean, are_known=are_known)
     bundle: list[TaskRow] = []
     weighs = 0
@@ -67,7 +82,7 @@ def bundles(rows: Sequence[TaskRow], load: LaneLoad, workers: int, *, are_known:
 
 def send(tick: Tick, rows: Sequence[TaskRow], lane: Lane, *, lives: timedelta | None = None) -> None:
     """Send the order of these tasks to a lane; `lives`: how long it may wait there."""
-    direct = is_direct(rows[0])
+    direct = is_direct(rows[0], tick.book.limits)
     body = write_orders(tick, rows, claim=not direct, lane=lane, lives=lives)
     tick.out.order(
         rows[0].shard,
@@ -77,7 +92,7 @@ def send(tick: Tick, rows: Sequence[TaskRow], lane: Lane, *, lives: timedelta | 
             kind=Orders.KIND,
             body=body,
             message_id=new_token(tick.terms.rng),
-            priority=max(row.priority for row in rows),
+            priority=max([tick.lifted.get(row.ref, row.priority) for row in rows]),
             headers={HEADER: tick.terms.keys.signer.sign(body)},
             expires=lives,
         ),
@@ -104,8 +119,9 @@ def write_orders(
 def _order_json(tick: Tick, row: TaskRow, before: str | None, *, claim: bool) -> str:
     policy, section = row.policy, row.section
     if row.tries or row.templated:
-        policy, section = policy_for(tick, row), body_of(tick, row)
-    same = _same_for_many(row.name, row.workflow, row.kind, row.priority, row.weight, policy, tick.terms.lease_of(row))
+        policy, section = policy_for(tick, row), body_of(tick, row, row.attempt)
+    priority = tick.lifted.get(row.ref, row.priority)
+    same = _same_for_many(row.name, row.workflow, row.kind, priority, row.weight, policy, tick.terms.lease_of(row))
     token = ""
     if not claim:
         app = lanes.app_of(row.lane) or ""

@@ -5,6 +5,7 @@ All runs of a definition share their needs, so ranks are computed again only whe
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 
 from warrener.rules.upward_rank import upward_ranks
@@ -13,7 +14,7 @@ from warrener.workflows.fields.policy import policy_of
 from warrener.workflows.planning import Plan
 from warrener_services.scheduler.acts.large_runs import UNKNOWN_S
 from warrener_services.scheduler.book.book import Book, Paths
-from warrener_services.scheduler.book.history import MAX_TASKS_OF_ONE, History
+from warrener_services.scheduler.book.history import MAX_TASKS_OF_ONE, SHORTEST_S, History
 from warrener_services.scheduler.tick.tick import Tick
 
 _KEPT = 256
@@ -56,10 +57,24 @@ def expected_s(history: History, row: TaskRow) -> float | None:
     return history.expected_s(row.workflow, _known_as(row)) if said is None else said
 
 
-def learn(history: History, row: TaskRow, seconds: float) -> None:
-    """Remember the run time of a task, unless its definition has one."""
+def bound_s(history: History, row: TaskRow) -> float:
+    """Return the longest run time of a task's attempt: its timeout, else by its history; infinity without either."""
+    policy = policy_of(row.policy)
+    if policy.timeout_s is not None:
+        return math.inf if row.tries and policy.retry.grow and policy.retry.grow.timeout else policy.timeout_s
+    seconds = expected_s(history, row)
+    return math.inf if seconds is None else history.rarely_above_s(row.workflow, _known_as(row), seconds)
+
+
+def learn(book: Book, row: TaskRow, seconds: float, reporter: str) -> None:
+    """Remember the run time of a task at speed 1, unless its definition has one; and its host's speed."""
+    worker = book.fleet.get(reporter) if seconds > SHORTEST_S else None
+    if worker is not None and not worker.outlives:
+        task = row.workflow, _known_as(row)
+        book.fleet.speeds.learn(row.kind, worker.host, task, seconds, expected_s(book.history, row))
+        seconds *= worker.speed
     if policy_of(row.policy).expect_s is None:
-        history.learn(row.workflow, _known_as(row), seconds)
+        book.history.learn(row.workflow, _known_as(row), seconds)
 
 
 def _known_as(row: TaskRow) -> str:

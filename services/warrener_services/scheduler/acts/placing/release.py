@@ -1,163 +1,271 @@
-"""Release: which ready tasks become orders now, in what parcels, and on which queue.
+"""Release: which ready tasks become orders now.
 
-    window ─▶ candidates ─▶ place ─▶ orders ─▶ parcels
+    lines ─▶ turn ─▶ pause? ─▶ limits? ─▶ rate? ─▶ credit? ─▶ place ─▶ order ─▶ flow ─▶ parcels
 
-Light tasks without constraints take the shared lane of their kind. A task goes to one worker's queue if it takes
-several slots, if it or its run works at one of several sites, or if a worker died of it.
+Tasks with a reservation have the first turns, then classes that are owed reserved slots, then the floor and the order.
+A task that stops at one check has touched none of the later ones, and its line is blocked on that condition. A task
+that has to wait for credit is passed by nothing.
 """
 
 from __future__ import annotations
 
-import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
+from operator import itemgetter
 
-from warrener.ids import TaskRef, WorkerName
-from warrener.lanes import Lane, lane_in, of_worker, site_in
-from warrener.messages.heartbeats import MISSED_AFTER
-from warrener.rules.credit import AHEAD, Credit, credit
-from warrener.rules.placing import Placement, place
-from warrener.runs import site_name
-from warrener.states import Move, State
+from warrener.ids import WorkerName
+from warrener.kinds import Kind
+from warrener.lanes import Lane
+from warrener.rules.credit import LONG
+from warrener.rules.profiles import Profile, profile_text
+from warrener.states import Move
 from warrener.store.tasks import TaskRow
+from warrener.workflows.fields.policy import policy_of
+from warrener.workflows.matching import names_of_task
+from warrener_services.scheduler.acts.large_runs import UNKNOWN_S
+from warrener_services.scheduler.acts.placing.allowance import Allowance
+from warrener_services.scheduler.acts.placing.bodies import body_of, fault_of_next
+from warrener_services.scheduler.acts.placing.keeping import give_back, take_limits
+from warrener_services.scheduler.acts.placing.parcels import send_all
+from warrener_services.scheduler.acts.placing.paths import expected_s
+from warrener_services.scheduler.acts.placing.placer import Placer, Unplaced, order_due
 from warrener_services.scheduler.acts.sites import astray
-from warrener_services.scheduler.book.book import LaneLoad
+from warrener_services.scheduler.book.bands import ReadyLine
 from warrener_services.scheduler.book.expected_ends import expected_end
 from warrener_services.scheduler.book.fleet.workers import KnownWorker
-from warrener_services.scheduler.book.window import Window
+from warrener_services.scheduler.book.lines import MATCH, PAUSE, ROOM
+from warrener_services.scheduler.book.soundness import IMPOSSIBLE, has_possible_numbers, set_aside
+from warrener_services.scheduler.tick.admin_files import tell_apart
+from warrener_services.scheduler.tick.profiles import profile_of
 from warrener_services.scheduler.tick.tick import Tick
 
-from .bodies import fault_of_next
-from .candidates import candidates, places
-from .lines import InTurn
-from .parcels import bundles, order_again, send
-from .room import find_room, waits_for_room
+MOST_STEPS = 1_000
+"""How many tasks a release looks at without ordering them; the next tick goes on at once."""
+PASSED_IN_A_LINE = 200
+"""How far it looks into a line for a task that is short enough to backfill, or has waited enough for locality."""
+_LONG_S = LONG.total_seconds()
 
 
 def release(tick: Tick) -> None:
     """Order as many ready tasks of each lane as its workers can start."""
-    tick.book.limits.ask_anew()
-    lanes: dict[Lane, dict[Lane, Window]] = {}
-    for line, window in tick.book.windows.items():
-        if len(window):
-            lanes.setdefault(lane_in(line), {})[line] = window
-    for lane, lines in lanes.items():
-        if workers := tick.book.fleet.of_lane(lane, tick.now):
-            _release(tick, lane, lines, workers)
+    book, lines = tick.book, tick.book.lines
+    give_back(tick)
+    for condition in {book.limits.eased.popleft(): None for _ in range(len(book.limits.eased))}:
+        lines.wake(condition)
+    if book.fleet.has_changed:
+        book.fleet.has_changed = False
+        tell_apart(book)
+        lines.wake_all(MATCH)
+    turns = []
+    for lane, its in lines.lanes.items():
+        if its.lines:
+            is_crowded = book.lanes[lane].is_cut_short or lines.wake((ROOM, lane))
+            fronts = lines.fronts(its)
+            if fronts and (workers := book.fleet.of_lane(lane, tick.now)):
+                turns.append((min([rank[2] for rank, _ in fronts]), lane, workers, is_crowded))
+            else:
+                book.lanes[lane].reservations, book.lanes[lane].is_cut_short = {}, False
+    for _, lane, workers, is_crowded in sorted(turns, key=itemgetter(0, 1)):  # lanes may want the same limit
+        _Release(tick, lane, workers, is_crowded=is_crowded).run()
 
 
-def _release(tick: Tick, lane: Lane, lines: Mapping[Lane, Window], workers: Sequence[KnownWorker]) -> None:
-    """Order tasks of one lane, and send what was ordered."""
-    load, windows = tick.book.lanes[lane], _served(lines, workers)
-    in_turn = InTurn(tick.book.limits, windows)
-    taken: dict[TaskRef, TaskRow] = {}
-    try:
-        placements, unplaced = place(
-            candidates(tick, in_turn, workers, taken),
-            places(tick, workers),
-            _credit(tick, lane, sum(map(len, windows)), workers),
-            lambda one: in_turn.pass_over(taken[one.task]),
-        )
-        ordered = _order_all(tick, placements, taken)
-        if unplaced:
-            able = [(taken[one.task], one.site) for one in unplaced if in_turn.may_order(taken[one.task])]
-            _keep_free(tick, load, workers, able)
-    finally:  # also when one of them cannot be worked with: the others are not to blame
-        for row in taken.values():
-            if row.state is State.READY:
-                tick.book.window(row.line).put_back([row])
-    shared = [one for one, worker in ordered if worker is None]
-    for one in shared:
-        if one.long_s is not None:  # it travels alone
-            send(tick, [taken[one.task]], lane)
-    light = [one for one in shared if one.long_s is None]
-    are_known = all(one.is_known for one in light)
-    for bundle in bundles([taken[one.task] for one in light], load, len(workers), are_known=are_known):
-        send(tick, bundle, lane)
+class _Release:
+    """The release of one lane."""
 
+    def __init__(self, tick: Tick, lane: Lane, workers: Sequence[KnownWorker], *, is_crowded: bool) -> None:
+        self._tick, self._book, self._lane, self._workers = tick, tick.book, lane, workers
+        self._lines, self._load = tick.book.lines.lanes[lane], tick.book.lanes[lane]
+        self._allowance = Allowance(tick, lane, workers)
+        self._placer = Placer(tick, lane, workers, self._allowance, is_crowded=is_crowded)
+        self._ordered: list[tuple[TaskRow, float | None]] = []
+        self._passing: list[ReadyLine] = []
+        self._steps = 0
+        self._crowded = -1
+        """The highest priority that has found no room."""
 
-def _served(lines: Mapping[Lane, Window], workers: Sequence[KnownWorker]) -> list[Window]:
-    """Return the lines without those that name a site where none of these workers is."""
-    sites = {site_name(worker.site) for worker in workers} if any(map(site_in, lines)) else ()
-    return [window for line, window in lines.items() if not site_in(line) or site_in(line) in sites]
+    def run(self) -> None:
+        try:
+            for key, (ref, worker, _, _) in list(self._load.reservations.items()):
+                del self._load.reservations[key]  # it is made anew if it is still needed
+                row = self._book.ready.get(ref)
+                if row is not None and (line := self._book.lines.get(row.line)) is not None:
+                    self._try(line, row, had=worker)
+            while self._steps < MOST_STEPS and self._turn():
+                pass
+        finally:  # also when one of them cannot be worked with: the others are not to blame
+            for line in self._passing:
+                if line.passed:
+                    self._book.lines.block(line, (ROOM, self._lane), line.name)
+        self._tick.doing = None
+        self._load.is_cut_short = self._steps >= MOST_STEPS
+        if self._load.is_cut_short:
+            self._book.look_by(self._tick.now)
+        self._placer.improve()
+        send_all(self._tick, self._ordered, self._lane, len(self._workers))
 
+    def _turn(self) -> bool:
+        """Give the next line its turn; return whether another one may follow."""
+        allowance, fronts = self._allowance, self._book.lines.fronts(self._lines)
+        owed = [one for one in fronts if allowance.owed(one[1].profile.task_class)] if allowance.reserves else ()
+        has_credit = allowance.ordered < allowance.credit.whole
+        if not owed and not (fronts and has_credit):
+            return False
+        line = min(owed or fronts, key=itemgetter(0))[1]
+        leading, period = line.profile.priority, self._book.scheduling.file.floor
+        waiting = {one.profile.priority for _, one in fronts}
+        if len(waiting) == 1 or not period or (owed and allowance.reserves[line.profile.task_class].strict):
+            goes_on = self._try(line, line.window.first)
+            while goes_on and len(self._lines.lines) == 1 and self._is_open(line):
+                goes_on = self._try(line, line.window.first)
+            return goes_on
+        turn, before = self._lines.floor.turn(waiting, leading, period), len(self._ordered)
+        if turn is None:
+            goes_on = self._try(line, line.window.first)
+        else:
+            line = min((one for one in fronts if one[1].profile.priority == turn), key=itemgetter(0))[1]
+            goes_on = self._try(line, line.window.oldest, lifted=max(waiting))
+        if len(self._ordered) > before:
+            self._lines.floor = self._lines.floor.after(turn, period)
+        return goes_on
 
-def _credit(tick: Tick, lane: Lane, ready: int, workers: Sequence[KnownWorker]) -> Credit:
-    """Return the credit of a lane: our share of its slots, and a little ahead."""
-    load = tick.book.lanes[lane]
-    whole = sum(worker.slots for worker in workers) + tick.book.fleet.taken_beyond(lane, tick.book.used, tick.now)
-    whole += _overbooked(tick, load, workers)
-    slots = tick.book.peers.share(lane, whole, load.in_flight + ready, tick.now)
-    return credit(
-        slots=slots,
-        in_flight=load.in_flight,
-        per_second=load.per_second,
-        most_ahead=_most_ahead(tick, load, slots),
-        ending=load.endings.soon(tick.now, tick.book.in_flight),
-    )
+    def _is_open(self, line: ReadyLine) -> bool:
+        """Tell whether the only line of a lane goes on, so that nothing has to be sorted."""
+        return not self._steps and self._allowance.ordered < self._allowance.credit.whole and len(line.window) > 0
 
+    def _try(self, line: ReadyLine, row: TaskRow | None, *, had: str | None = None, lifted: int | None = None) -> bool:
+        """Order a task, or block its line; return whether the release goes on.
 
-def _overbooked(tick: Tick, load: LaneLoad, workers: Sequence[KnownWorker]) -> int:
-    """Return the slots that a worker which is kept free has too few: other sites must not stand idle for them."""
-    kept = tick.book.in_flight.get(load.kept) if load.kept is not None else None
-    if kept is None or len({worker.site for worker in workers}) == 1:
-        return 0
-    return sum(max(0, tick.book.used.get(one.name, 0) - one.whole) for one in workers if one.name == kept.worker)
-
-
-def _most_ahead(tick: Tick, load: LaneLoad, slots: int) -> float:
-    """Return how many slots may be ordered ahead; fewer while a worker is kept free."""
-    kept = tick.book.in_flight.get(load.kept) if load.kept is not None else None
-    if kept is None or not waits_for_room(tick, kept):
-        return math.inf
-    return load.per_second * AHEAD.total_seconds() * max(0, slots - kept.weight) / max(1, slots)
-
-
-def _order_all(tick: Tick, placements: Sequence[Placement], rows: Mapping[TaskRef, TaskRow]) -> Sequence[Placement]:
-    """Order the tasks as they were placed, and send the orders that are for one worker alone; return the ordered."""
-    left_out: set[TaskRef] = set()
-    for one, worker in placements:
-        row = rows[one.task]
-        tick.doing = row.ref
-        if (row.templated or row.site) and not _can_be_ordered(tick, row):
-            left_out.add(row.ref)
-            continue
-        if one.long_s is not None:
-            load = tick.book.lanes[row.lane]
-            load.endings.expect(row.ref, expected_end(tick.now, one.long_s), tick.book.in_flight, load.in_flight)
-        _order(tick, row, worker)
-        if worker is not None:
-            send(tick, [row], of_worker(worker))
-    tick.doing = None
-    return [placed for placed in placements if placed[0].task not in left_out] if left_out else placements
-
-
-def _keep_free(
-    tick: Tick, load: LaneLoad, workers: Sequence[KnownWorker], unplaced: Sequence[tuple[TaskRow, str | None]]
-) -> None:
-    """Choose one worker to keep free for the first task that fits nowhere, if it is time, and order the task there."""
-    found = find_room(tick, load, list(places(tick, workers)), unplaced)
-    if found is not None and _can_be_ordered(tick, found[0]):
-        row, room = found
-        _order(tick, row, room.worker)
-        order_again(tick, row)
-
-
-def _can_be_ordered(tick: Tick, row: TaskRow) -> bool:
-    """Tell whether the next attempt has its section, and its run's folder; if not, the task fails in the next tick."""
-    if fault_of_next(tick, row) is None and astray(tick, row) is None:
+        `had`: its reserved worker. `lifted`: the floor has chosen it, before tasks of this priority.
+        """
+        tick, book, allowance = self._tick, self._book, self._allowance
+        if row is None:
+            return self._run_dry(line)
+        profile = self._profile(row)
+        if profile is None or self._is_held_back(line, row, profile):
+            self._steps += 1
+            return True
+        seconds = expected_s(book.history, row)  # raises here, where the row is known, if the store has nonsense
+        if had is None and not allowance.reserves and allowance.ordered >= self._credit_for(row, seconds):
+            return False
+        if allowance.reserves and lifted is None and not self._spares_reserves(row, profile):
+            allowance.ordered = max(allowance.ordered, allowance.credit.whole)
+            return False
+        worker: WorkerName | Unplaced | None = None
+        if had is not None or not self._placer.is_for_anybody(row, profile, seconds):
+            worker = self._placer.place(row, line, profile, seconds, had)
+        if isinstance(worker, Unplaced):
+            self._leave(line, row, profile, worker, had=had, is_lifted=lifted is not None)
+            return True
+        if lifted is not None:
+            tick.lifted[row.ref] = lifted
+        self._order(line, row, profile, worker, seconds)
         return True
-    tick.note(row)
-    row.due_at = tick.now
-    tick.book.look_by(tick.now)
-    return False
 
+    def _run_dry(self, line: ReadyLine) -> bool:
+        """Let nothing pass a line whose next tasks are in the store: the next tick reads them."""
+        if line.passed:
+            self._book.lines.block(line, (ROOM, self._lane), line.name)
+            return True
+        line.window.widen()
+        self._book.look_by(self._tick.now)
+        return False
 
-def _order(tick: Tick, row: TaskRow, worker: WorkerName | None) -> None:
-    if row.limits:
-        tick.rely_on_all_shards()
-    timeout = tick.terms.order_timeout
-    due_at = tick.now + (timeout if worker is None else min(timeout, MISSED_AFTER))
-    tick.move(
-        row, Move.ORDER, attempt=tick.terms.next_attempt(row), worker=worker, boot=None, ordered_at=tick.now,
-        started_at=None, due_at=due_at,
-    )  # fmt: skip
+    def _profile(self, row: TaskRow) -> Profile | None:
+        """Return the present profile of a task; None if it cannot be ordered, and has left its line."""
+        tick, book = self._tick, self._book
+        if not has_possible_numbers(row):  # the row was damaged while it waited
+            set_aside(book, row.ref, IMPOSSIBLE, tick.now)
+        if book.aside and book.is_aside(row.ref, tick.now):
+            book.lines.stir(row.line).discard(row.ref)
+            return None
+        tick.doing = row.ref
+        if (row.templated or row.site) and (fault_of_next(tick, row) or astray(tick, row)):
+            tick.note(row)
+            row.due_at = tick.now  # it fails in the next tick
+            book.look_by(tick.now)
+            self._pass_over(row)
+            return None
+        if row.owner is None and (book.told_apart or book.fleet.restraints.pauses):
+            row.owner = tick.runs.named({row.run})[row.run].owner
+        differs = (row.templated or row.tries) and row.kind == Kind.JOB
+        return profile_of(book, row, body_of(tick, row, tick.terms.next_attempt(row)) if differs else None)
+
+    def _is_held_back(self, line: ReadyLine, row: TaskRow, profile: Profile) -> bool:
+        """Block a task that is paused, or lacks a limit or a token; move one that stands in another's share."""
+        book, pauses = self._book, self._book.fleet.restraints.pauses
+        if book.lines.shared_by and book.lines.key_of(profile) != line.key:
+            return self._moves(row, profile)
+        if pauses and (pause := next((one for one in names_of_task(row) if one in pauses), None)) is not None:
+            if not self._moves(row, profile):
+                book.lines.block(line, (PAUSE, ""), pause)
+            return True
+        if row.limits and (lack := book.limits.lacking(row, line.name, self._tick.now)) is not None:
+            if not self._moves(row, profile):
+                book.lines.block(line, *lack)
+                book.limits.want(row, line.name, len(line.window), lack[0], self._tick.now)
+            return True
+        return False
+
+    def _moves(self, row: TaskRow, profile: Profile) -> bool:
+        """Move a task to its right line, unless it is there: it may only block those that are like it."""
+        is_astray = profile_text(profile) != row.profile
+        if is_astray:
+            self._tick.amend(row, profile=profile_text(profile))
+        return is_astray
+
+    def _credit_for(self, row: TaskRow, seconds: float | None) -> int:
+        """Return the credit for a task. One with a grace can expire in its line, but not in a queue."""
+        credit = self._allowance.credit
+        if row.attempt == 0 and policy_of(row.policy).grace_s is not None:
+            return credit.free
+        return credit.long if seconds is not None and seconds >= _LONG_S else credit.whole
+
+    def _spares_reserves(self, row: TaskRow, profile: Profile) -> bool:
+        """Tell whether a task leaves the reserved slots free; so does one that will find no place."""
+        allowance = self._allowance
+        if allowance.owed(profile.task_class) or allowance.spares_reserves(row.weight):
+            return True
+        return row.weight > 1 and not self._placer.has_room(row, profile)
+
+    def _leave(
+        self, line: ReadyLine, row: TaskRow, profile: Profile, why: Unplaced, *, had: str | None, is_lifted: bool
+    ) -> None:
+        """Leave a task without a place in its line, perhaps with a reservation."""
+        self._steps += 1
+        tick, one = self._tick, why.candidate
+        is_overdue = tick.now - (row.ready_at or tick.now) >= self._book.scheduling.file.max_pass
+        if why.word == ROOM and not line.passed and (had or is_lifted or is_overdue or row.priority >= self._crowded):
+            self._placer.reserve(row, one, had)
+        if had is not None or self._moves(row, profile):
+            return
+        if why.word == ROOM:
+            self._crowded = max(self._crowded, row.priority)
+        if why.is_own and len(line.passed) < PASSED_IN_A_LINE:
+            self._pass_over(row)
+        else:
+            alike = line.name if why.is_own else (profile._replace(owner="", project=""), one.site, one.belongs)
+            self._book.lines.block(line, (why.word, self._lane), alike)
+
+    def _pass_over(self, row: TaskRow) -> None:
+        line = self._book.lines.get(row.line)
+        assert line is not None
+        self._passing.append(line)
+        self._book.lines.pass_over(line, row)
+
+    def _order(
+        self, line: ReadyLine, row: TaskRow, profile: Profile, worker: WorkerName | None, seconds: float | None
+    ) -> None:
+        tick, book, load = self._tick, self._book, self._load
+        self._allowance.take(row.weight, profile.task_class)
+        if row.limits:
+            take_limits(tick, row, line.name)
+        if seconds is not None and seconds >= _LONG_S:
+            load.endings.expect(row.ref, expected_end(tick.now, seconds), book.in_flight, load.in_flight)
+        tick.move(
+            row, Move.ORDER, attempt=tick.terms.next_attempt(row), worker=worker, boot=None, ordered_at=tick.now,
+            started_at=None, due_at=order_due(tick, is_shared=worker is None), profile=profile_text(profile),
+        )  # fmt: skip
+        if line.key:
+            book.charges.start(book.lines, row, line.key, (load.typical_s or UNKNOWN_S) if seconds is None else seconds)
+        if worker is None:
+            self._placer.share(row)
+        self._ordered.append((row, seconds))

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
+from operator import attrgetter
 
 from warrener.lanes import Lane, of_kind, of_worker
 from warrener.messages.heartbeats import HEARD_FOR, MISSED_AFTER, Heartbeat
 from warrener.messages.hints import Members
 from warrener.runs import site_name
+from warrener_services.scheduler.book.fleet.speeds import Speeds
 
 from .folders import SiteFolders
 from .restraints import KnownRestraints
@@ -25,6 +27,8 @@ FORGOTTEN = timedelta(minutes=10)
 MOST = 5_000
 """The default for the number of workers that are known at a time."""
 
+_ASK_AGAIN, _ASKED_AT_ONCE = timedelta(seconds=5), 500
+_able = attrgetter("boot", "site", "state", "whole", "withheld", "is_described", "digest", "speed")
 _RECKONED_FOR = timedelta(seconds=1)
 
 
@@ -53,6 +57,12 @@ class Fleet:
         self.restraints = KnownRestraints()
         self.folders = SiteFolders()
         self.doubles = Doubles()
+        self.speeds = Speeds()
+        self.dedications: set[str] = set()
+        """All that known workers are dedicated to."""
+        self.has_changed = False
+        """Whether a worker has come, or could do other tasks, since the last release."""
+        self._asked_at: dict[str, datetime | None] = {}  # workers whose attributes are unknown
 
     def __iter__(self) -> Iterator[KnownWorker]:
         return iter(self._workers.values())
@@ -65,6 +75,7 @@ class Fleet:
         for name in [worker.name for worker in self if now - worker.seen_at >= silent]:
             self._drop(name)
         self._lapsed_at = {name: at for name, at in self._lapsed_at.items() if now - at < DOUBTED}
+        self.dedications = {word for worker in self for word in worker.dedicated}
         self._left_at = {name: at for name, at in self._left_at.items() if now - at < silent}
 
     def hear(self, beat: Heartbeat, now: datetime) -> bool:
@@ -106,6 +117,7 @@ class Fleet:
             outlives=beat.outlives,
             folder=beat.folder,
         )
+        worker.describe(beat, known, self.speeds.of(worker.kind, worker.host))
         self._put(worker, known)
         self._restrain(worker, now)
         if worker.limit.slots != worker.obeys:
@@ -133,9 +145,24 @@ class Fleet:
         for lane in worker.lanes:
             self._lanes[lane][worker.name] = worker
         self.heard_at = worker.seen_at
+        self.dedications |= worker.dedicated
+        self.has_changed |= (
+            known is None or worker.seen_at - known.seen_at >= MISSED_AFTER or _able(known) != _able(worker)
+        )
+        if worker.is_described:
+            self._asked_at.pop(worker.name, None)
+        else:
+            self._asked_at.setdefault(worker.name)
+
+    def to_describe(self, now: datetime) -> list[str]:
+        """Return the workers that should be asked for their attributes now."""
+        names = [name for name, at in self._asked_at.items() if at is None or now - at >= _ASK_AGAIN][:_ASKED_AT_ONCE]
+        self._asked_at.update(dict.fromkeys(names, now))
+        return names
 
     def _drop(self, name: str) -> None:
         worker = self._workers.pop(name, None)
+        self._asked_at.pop(name, None)
         for lane in worker.lanes if worker else ():
             del self._lanes[lane][name]
             if not self._lanes[lane]:
@@ -167,7 +194,7 @@ class Fleet:
             penalty = self.restraints.penalties.get(worker.host)
             able = worker.state == "up" and now - worker.seen_at < HEARD_FOR
             is_open = penalty is None or not penalty.quarantined(now)
-            if able and is_open and self.restraints.drain_of(worker.name, worker.host, worker.lanes) is None:
+            if able and is_open and self.restraints.drain_of(worker) is None:
                 for lane in worker.lanes:
                     found[lane].add(worker.host)
         return found
@@ -212,6 +239,10 @@ class Fleet:
     def of_lane(self, lane: Lane, now: datetime) -> list[KnownWorker]:
         """Return the workers that can take orders of a lane now."""
         return [worker for worker in self._of(lane) if self._is_able(worker, now)]
+
+    def known_of(self, lane: Lane) -> list[KnownWorker]:
+        """Return all workers of a lane, also those that are away or drained."""
+        return list(self._of(lane))
 
     def slots(self, now: datetime) -> Counter[Lane]:
         """Return the slots of each lane's workers that can take orders now."""

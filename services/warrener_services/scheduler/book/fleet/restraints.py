@@ -7,16 +7,19 @@ might tell a worker two limits in turn.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+import math
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 
-from warrener.lanes import Lane, targets_of
 from warrener.messages.orders import Limit
 from warrener.rules.fleet.penalties import Penalty, slots_left
-from warrener.store.restraints import Drain
+from warrener.runs import site_name
+from warrener.store.restraints import OF_WORKERS, Drain, names_of_worker
 
 from .workers import NONE, KnownWorker
+
+_MOST_RESUMED = 1_000
 
 
 @dataclass(slots=True)
@@ -30,17 +33,32 @@ class KnownRestraints:
     """Whether a worker obeys a limit that we do not know: then look into the store before the time."""
     told: dict[str, tuple[int | None, datetime]] = field(default_factory=dict)
 
-    def drain_of(self, name: str, host: str, lanes: Iterable[Lane] = ()) -> Drain | None:
-        """Return the drain of a worker, of its host, or of the target whose lane it has."""
-        if not self.drains:
-            return None
-        targets = [("target", target) for target in targets_of(lanes)]
-        names = (("worker", name), ("host", host), *targets)
-        return next((self.drains[one] for one in names if one in self.drains), None)
+    planned: dict[tuple[str, str], datetime] = field(default_factory=dict)
+    """The beginnings of the drains that are still to come."""
+    pauses: frozenset[tuple[str, str]] = frozenset()
+    resumed: dict[tuple[str, str], datetime] = field(default_factory=dict)
+    """The ends of recent pauses: graces begin anew there."""
+
+    def take_in(self, drains: Sequence[Drain], now: datetime) -> None:
+        """Take in the drains and pauses of the store."""
+        holding = {(str(one.what), one.name): one for one in drains if one.holds(now)}
+        self.drains = {name: one for name, one in holding.items() if one.what in OF_WORKERS}
+        self.planned = {(one.what, one.name): one.begins_at or now for one in drains if one.is_planned(now)}
+        before, self.pauses = self.pauses, frozenset(holding.keys() - self.drains.keys())
+        self.resumed = dict(list(self.resumed.items())[-_MOST_RESUMED:]) | dict.fromkeys(before - self.pauses, now)
+
+    def drain_of(self, worker: KnownWorker) -> Drain | None:
+        """Return the drain of a worker, of its host, of its site, or of the target whose lane it has."""
+        return next((self.drains[one] for one in _names(worker) if one in self.drains), None) if self.drains else None
+
+    def closes_in_s(self, worker: KnownWorker, now: datetime) -> float:
+        """Return in how many seconds a planned drain of a worker begins; infinity without one."""
+        moments = [self.planned[one] for one in _names(worker) if one in self.planned] if self.planned else ()
+        return (min(moments) - now).total_seconds() if moments else math.inf
 
     def of(self, worker: KnownWorker, now: datetime, alone: Callable[[KnownWorker], bool]) -> Limit:
         """Return the limit of a worker; `alone` tells whether no other host could do its work."""
-        drain = self.drain_of(worker.name, worker.host, worker.lanes)
+        drain = self.drain_of(worker)
         if drain is not None:
             what = "its target was paused" if drain.what == "target" else "drained"
             return Limit(slots=0, reason=f"{what} by {drain.by}" + (f": {drain.reason}" if drain.reason else ""))
@@ -49,3 +67,7 @@ class KnownRestraints:
             return NONE
         slots = slots_left(penalty, worker.whole, now, alone=alone(worker))
         return NONE if slots is None else Limit(slots=slots, reason=f"the penalty box: {penalty.reason}")
+
+
+def _names(worker: KnownWorker) -> list[tuple[str, str]]:
+    return names_of_worker(worker.name, worker.host, site_name(worker.site), worker.lanes)

@@ -151,7 +151,7 @@ def test_a_scheduler_that_begins_with_very_many_lines_reads_them_in_several_tick
     left = []
     for _ in range(3):
         rig.deliver()
-        left.append(sum(window.low for window in rig.engine.book.windows.values()))
+        left.append(sum(line.window.low for line in rig.engine.book.lines))
     assert left[0] > 50
     assert left[-1] == 0
 

@@ -41,13 +41,14 @@ def test_priority_then_deadline_then_age(rig: Rig) -> None:
     assert names == ["high", "soon", "plain", "later", "low"]
 
 
-def test_who_waits_long_enough_goes_first(rig: Rig) -> None:
-    rig.submit({"low": call(priority=0)})
+@pytest.mark.parametrize(("priority", "first"), [(7, "low"), (6, "high")])
+def test_waiting_makes_up_for_two_priorities_at_most(rig: Rig, priority: int, first: str) -> None:
+    rig.submit({"low": call(priority=priority)})
     for _ in range(9):
         rig.wait(minutes=10)
     rig.submit({"high": call(priority=9)})
     rig.hire(Hand("call-a", slots=1))
-    assert rig.take_order().task_name == "low"
+    assert rig.take_order().task_name == first
 
 
 def test_no_more_is_ordered_than_the_slots_take(rig: Rig, worker: Hand) -> None:
@@ -113,11 +114,11 @@ def test_a_task_with_a_grace_is_not_ordered_ahead_of_a_free_slot(rig: Rig, worke
 def test_a_task_that_nothing_can_be_done_with_takes_no_other_out_of_the_line(rig: Rig) -> None:
     run = rig.submit({name: job() for name in "abc"})
     row = rig.engine.book.ready[TaskRef(run, 1)]
-    row.policy, sound = "broken", row.policy
+    row.policy = "broken"
     with pytest.raises(ValidationError):
         rig.hire(Hand("job-a", Kind.JOB))
-    assert rig.engine.is_untouched
-    row.policy = sound
+    assert not rig.engine.is_untouched
+    rig.own()  # so the loop reads the book anew
     rig.deliver()
     assert [order.task_name for order in rig.orders] == ["a", "b", "c"]
 

@@ -70,7 +70,7 @@ def test_the_demand_of_a_run_that_works_at_one_of_several_folders_can_be_read(ri
     rig.wait(seconds=6)
     demand = rig.hints[-1]
     assert isinstance(demand, Demand)
-    assert demand.lanes["job"].sites == {"local": 1}
+    assert demand.lanes["job"].sites == {"local": 2}
 
 
 def test_a_run_goes_on_when_its_folder_is_the_only_one_left(rig: Rig) -> None:

@@ -1,0 +1,82 @@
+"""The allowance of one release: the credit of a lane, and the slots that classes have reserved in it."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Sequence
+
+from warrener.lanes import Lane, limits_in
+from warrener.rules.credit import credit
+from warrener.rules.placing.costs import Bias
+from warrener.rules.shares import weight_of
+from warrener.runs import site_name
+from warrener_services.scheduler.book.bands import ReadyLine
+from warrener_services.scheduler.book.book import Book
+from warrener_services.scheduler.book.fleet.workers import KnownWorker
+from warrener_services.scheduler.tick.tick import Tick
+
+
+class Allowance:
+    """How many more slots' worth of orders a lane gets. With a reserve, nothing is ordered ahead of a free slot."""
+
+    def __init__(self, tick: Tick, lane: Lane, workers: Sequence[KnownWorker]) -> None:
+        book, load = tick.book, tick.book.lanes[lane]
+        self._tick, self._lane, self._load, self._workers = tick, lane, load, workers
+        self.reserves = book.scheduling.file.reserves.get(lane, {})
+        whole = sum([worker.slots for worker in workers]) + book.fleet.taken_beyond(lane, book.used, tick.now)
+        self.sites = {worker.site for worker in workers}
+        self._slots = {name: one.slots[lane] * len(self.sites) for name, one in self.reserves.items()}
+        held = {name: slots for name, slots in self._slots.items() if not self.reserves[name].lend}
+        slots = max(1, whole - sum(held.values()))  # a reserve never takes the last slot
+        self._in_flight = load.in_flight - sum(min(slots, load.classes[name]) for name, slots in held.items())
+        self._all = whole
+        if book.peers.others:
+            ready, weight = wanted(book, lane)
+            slots = book.peers.share(lane, slots, load.in_flight + ready, tick.now, weight)
+            self._all -= sum(one.lanes[lane].in_flight for one in book.peers.demands(tick.now) if lane in one.lanes)
+        self.credit = credit(
+            slots=slots, in_flight=self._in_flight, per_second=0 if self.reserves else load.per_second,
+            ending=load.endings.soon(tick.now, book.in_flight),
+        )  # fmt: skip
+        self.ordered = 0
+
+    def owed(self, task_class: str) -> int:
+        """Return how many of its reserved slots a class may fill now."""
+        if task_class not in self._slots:
+            return 0
+        return max(0, min(self._slots[task_class] - self._load.classes[task_class], self._all - self._load.in_flight))
+
+    def spares_reserves(self, weight: int) -> bool:
+        """Tell whether a heavy task leaves the reserved slots free; one that could never do so may start alone."""
+        return not self.reserves or self.ordered + weight <= self.credit.free or not self._in_flight + self.ordered
+
+    def take(self, weight: int, task_class: str) -> None:
+        """Count an order that is about to be made."""
+        is_held = task_class in self.reserves and not self.reserves[task_class].lend
+        self.ordered += max(0, weight - self.owed(task_class)) if is_held else weight
+
+    def full_sites(self, weight: int) -> Bias:
+        """Return the sites where a task of another class would take reserved slots."""
+        book, left, whole = self._tick.book, Counter[str](), Counter[str]()
+        sites, elsewhere = {one.name: site_name(one.site) for one in self._workers}, book.peers.used(self._tick.now)
+        for worker in self._workers:
+            whole[sites[worker.name]] += worker.slots
+            left[sites[worker.name]] += worker.slots - book.used.get(worker.name, 0) - elsewhere.get(worker.name, 0)
+        held = sum(one.slots[self._lane] for one in self.reserves.values() if not one.lend)
+        return Bias(
+            "site", tuple((site, None) for site, free in left.items() if free < min(weight + held, whole[site]))
+        )
+
+
+def wanted(book: Book, lane: Lane) -> tuple[int, float]:
+    """Return how many tasks of a lane wait for nothing but slots, and the weights of their shares together."""
+    lines = list(book.lines.wanting(lane))
+    weight = sum(weight_of(key, book.charges.weights) for key in {line.key for line in lines} if key)
+    return sum(math.ceil(max(1, within_limits(book, line)) * line.reach) for line in lines), weight
+
+
+def within_limits(book: Book, line: ReadyLine) -> int:
+    """Return how many tasks of a line could begin as far as their limits allow it."""
+    limits = limits_in(line.name)
+    return min(len(line.window), book.limits.room(limits)) if limits else len(line.window)

@@ -1,0 +1,76 @@
+"""The reservations of a lane: each keeps room on one worker for a ready task (`warrener.rules.placing.reservations`).
+
+The task holds nothing else meanwhile. A reservation is in the book alone: the next scheduler makes it anew. Schedulers
+tell one another theirs with their demand.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Container, Hashable, Iterator
+
+from warrener.lanes import Lane
+from warrener.messages.hints import Reserved
+from warrener.rules.placing.amounts import PLENTY, Amounts
+from warrener.rules.placing.costs import Backfill, Candidate
+from warrener.rules.placing.reservations import End, left_s, soonest, vacancy
+from warrener.rules.placing.room import FreeRoom
+from warrener.rules.profiles import read_profile
+from warrener.states import State
+from warrener.store.tasks import TaskRow
+from warrener.values.bounds import LONGEST_S
+from warrener_services.scheduler.acts.placing.paths import bound_s
+from warrener_services.scheduler.book.book import Reservation
+from warrener_services.scheduler.book.peers import SILENT
+from warrener_services.scheduler.tick.tick import Tick
+
+
+def key_of(one: Candidate) -> Hashable:
+    """Return the class of requirement of a task."""
+    return one.site, tuple(said.text for said in one.requires), one.belongs, one.need.gpus > 0
+
+
+def backfills(tick: Tick, lane: Lane) -> dict[str, Backfill]:
+    """Return the terms of the reserved workers, ours and those of other schedulers."""
+    found = {
+        worker: Backfill(max(0.0, (one.within_s or 0.0) - SILENT.total_seconds()), Amounts(*one.spare))
+        for demand in tick.book.peers.demands(tick.now)
+        for worker, one in demand.reserved.items()
+        if tick.book.fleet.serves(worker, lane)
+    }
+    return found | {one.worker: one.vacancy.backfill for one in tick.book.lanes[lane].reservations.values()}
+
+
+def reserve(tick: Tick, row: TaskRow, one: Candidate, room: FreeRoom, had: str | None) -> bool:
+    """Reserve the worker that has room for a task first; `had`: its worker so far. Return whether there is one."""
+    places, reservations = room.offers.places, tick.book.lanes[row.lane].reservations
+    members = [n for _, cohort in room.offers.of(one) for n in cohort.members]
+    able = {places[n].worker: n for n in members if places[n].backfill is None or places[n].worker == had}
+    able = {name: n for name, n in able.items() if not tick.book.fleet.is_doubted(name, tick.now)} or able
+    if not able:
+        return False
+    ends = _ends(tick, able)
+    vacancies = {name: vacancy(one.need, room.free[n], ends[name]) for name, n in able.items()}
+    worker = soonest(vacancies, had)
+    reservations[key_of(one)] = Reservation(row.ref, worker, vacancies[worker], tick.now)
+    tick.book.peers.has_news |= worker != had
+    return True
+
+
+def _ends(tick: Tick, workers: Container[str]) -> dict[str, list[End]]:
+    found: dict[str, list[End]] = defaultdict(list)
+    for row in tick.book.in_flight.values():
+        if row.worker is not None and row.worker in workers and row.state is not State.UNREACHABLE:
+            runs_s = (tick.now - (row.started_at or tick.now)).total_seconds()
+            need = Amounts(row.weight, *read_profile(row.profile).need[1:])
+            found[row.worker].append((left_s(bound_s(tick.book.history, row), runs_s), need))
+    return found
+
+
+def told(tick: Tick) -> Iterator[tuple[str, Reserved]]:
+    """Yield our reservations for other programs."""
+    for load in tick.book.lanes.values():
+        for task, worker, (in_s, _, spare), at in load.reservations.values():
+            within_s = max(0.0, in_s - (tick.now - at).total_seconds()) if in_s <= LONGEST_S else None
+            room = [min(max(0, amount), PLENTY) for amount in spare]
+            yield worker, Reserved(run=task.run, n=task.n, within_s=within_s, spare=room)

@@ -1,0 +1,79 @@
+"""The charges of fair shares: those of this scheduler, and those of the others as the store told them."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+
+from warrener.ids import TaskRef
+from warrener.lanes import Lane
+from warrener.rules.shares import decay
+from warrener.store.limits import Charge
+from warrener.store.tasks import TaskRow
+from warrener_services.scheduler.book.history import SHORTEST_S
+from warrener_services.scheduler.book.lines import Lines
+
+_NOTHING_S = 1e-3
+
+
+@dataclass(slots=True)
+class OwnCharges:
+    """The charges as a scheduler knows them. `open`: the attempts that were charged ahead, with key and seconds."""
+
+    weights: Mapping[str, float] = field(default_factory=dict)
+    open: dict[TaskRef, tuple[str, float]] = field(default_factory=dict)
+    unsaved: dict[tuple[Lane, str], float] = field(default_factory=lambda: defaultdict(float))
+    known: dict[tuple[Lane, str, str], Charge] = field(default_factory=dict)
+    saved_at: datetime | None = None
+    faded_at: datetime | None = None
+
+    def start(self, lines: Lines, row: TaskRow, key: str, expected_s: float) -> None:
+        """Charge the start of an attempt."""
+        ledger, seconds = lines.lanes[row.lane].ledger, max(expected_s, SHORTEST_S)
+        ledger.now = ledger.tags.get(key, 0.0)
+        ledger.charge(key, seconds * row.weight, self.weights)
+        self.unsaved[row.lane, key] += seconds * row.weight
+        self.open[row.ref] = key, seconds
+
+    def end(self, lines: Lines, row: TaskRow, ran: timedelta) -> None:
+        """Correct the charge of an attempt by its real run time."""
+        key, charged_s = self.open.pop(row.ref, ("", 0.0))
+        if key and (slot_s := (max(ran.total_seconds(), SHORTEST_S) - charged_s) * row.weight):
+            self.unsaved[row.lane, key] += slot_s
+            self._charge(lines, row.lane, key, slot_s)
+
+    def to_save(self, scheduler: str, now: datetime, half_life_s: float) -> list[Charge]:
+        """Return the rows of this scheduler that have changed."""
+        rows = [
+            Charge(lane, key, scheduler, max(0.0, slot_s + self._left_s((lane, key, scheduler), now, half_life_s)), now)
+            for (lane, key), slot_s in sorted(self.unsaved.items())
+        ]
+        self.known.update((row[:3], row) for row in rows)
+        self.unsaved.clear()
+        return rows
+
+    def take_in(self, lines: Lines, rows: Iterable[Charge], half_life_s: float) -> None:
+        """Charge what other schedulers have charged since their rows were last read."""
+        for row in rows:
+            if slot_s := row.slot_s - self._left_s(row[:3], row.at, half_life_s):
+                self._charge(lines, row.lane, row.key, slot_s)
+            self.known[row[:3]] = row
+
+    def fade(self, lines: Lines, now: datetime, half_life_s: float) -> None:
+        """Let all charges decay."""
+        part, self.faded_at = decay((now - (self.faded_at or now)).total_seconds(), half_life_s), now
+        for lane in lines.lanes.values():
+            lane.ledger.fade(part, lane.keys)
+        self.known = {key: row for key, row in self.known.items() if self._left_s(key, now, half_life_s) > _NOTHING_S}
+        lines.sort_anew(lines.shared_by)
+
+    def _left_s(self, key: tuple[Lane, str, str], at: datetime, half_life_s: float) -> float:
+        row = self.known.get(key)
+        return 0.0 if row is None else row.slot_s * decay((at - row.at).total_seconds(), half_life_s)
+
+    def _charge(self, lines: Lines, lane: Lane, key: str, slot_s: float) -> None:
+        lines.lanes[lane].ledger.charge(key, slot_s, self.weights)
+        for band in lines.lanes[lane].bands.values() if slot_s < 0 else ():
+            band.retag(key)

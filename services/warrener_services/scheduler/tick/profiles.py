@@ -1,0 +1,68 @@
+"""The profile of a task, by its row and by what the book knows now."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from functools import lru_cache
+
+from warrener.kinds import Kind
+from warrener.lanes import BOUND, line_of
+from warrener.rules.fleet.penalties import SUSPECT
+from warrener.rules.limits import uses_of
+from warrener.rules.placing.amounts import Amounts, need_of
+from warrener.rules.profiles import Profile, profile_text
+from warrener.store.tasks import TaskRow
+from warrener.workflows.fields.policy import policy_of
+from warrener_services.scheduler.book.book import Book
+
+
+def profile_of(book: Book, row: TaskRow, section: str | None = None) -> Profile:
+    """Return the profile of a task; `section`: that of its next attempt, if it differs from the row's."""
+    profile = _by_policy(row.policy, row.priority, row.weight)
+    pauses = book.fleet.restraints.pauses
+    if row.kind == Kind.CALL and not (profile.run or book.told_apart or pauses or book.deaths or book.limits.kept):
+        return profile
+    need, marks = profile.need, profile.marks
+    if row.kind == Kind.JOB and '"resources"' in (text := section or row.section):
+        need = need_of(row.weight, json.loads(text))
+    if row.ref in book.deaths:
+        marks += "d" * min(len(book.deaths[row.ref]), SUSPECT)
+    if row.limits and book.limits.kept:
+        needed = book.limits.needed(row)
+        marks += "".join(use.keep[0] for use in uses_of(row.limits) if use not in needed)
+    owner = row.owner or ""
+    return Profile(
+        profile.priority, profile.task_class, need, profile.asks,
+        book.sites.get(row.run, "") if row.lane in BOUND or profile.marks else "",
+        profile.run and row.run,
+        owner if "owner" in book.told_apart or ("owner", owner) in pauses else "",
+        row.workflow if ("workflow", row.workflow) in pauses else "",
+        row.project if "project" in book.told_apart or ("project", row.project) in pauses else "",
+        marks,
+    )  # fmt: skip
+
+
+def first_profile(book: Book, row: TaskRow) -> str:
+    """Write the profile of a task that becomes ready. A damaged one is plain, and is left aside in its turn."""
+    try:
+        return profile_text(profile_of(book, row))
+    except (ValueError, TypeError, AttributeError):
+        return ""
+
+
+def has_short_line(book: Book, like: TaskRow) -> bool:
+    """Tell whether workers might soon want more tasks like this one than are ready."""
+    line = book.lines.get(line_of(like.lane, like.limits, like.site, first_profile(book, like)))
+    return line is None or line.window.is_short
+
+
+@lru_cache(maxsize=4096)
+def _by_policy(text: str, priority: int, weight: int) -> Profile:
+    """Return the part of a profile that many tasks share. Any `run` stands for the task's own."""
+    policy = policy_of(text)
+    said = policy.model_dump_json(include={"requires", "spread", "together"}, exclude_defaults=True)
+    asks = "" if said == "{}" else hashlib.blake2b(said.encode(), digest_size=8).hexdigest()
+    guest = ("g" if policy.on_site_lost == "wait" else "G") if policy.portable else ""
+    run = "*" if policy.spread or policy.together else ""
+    return Profile(priority, policy.task_class, Amounts(weight), asks, run=run, marks=guest)
