@@ -28,11 +28,11 @@ class Terminal:
     environment: dict[str, str]
 
     @classmethod
-    def at(cls, folder: Path) -> Self:
+    def at(cls, folder: Path, **settings: str) -> Self:
         """Return a terminal in a folder, whose deployment keeps its state there."""
         clean = {name: value for name, value in os.environ.items() if not name.startswith(_NOT_OURS)}
         ours = {"WARRENER_STATE": str(folder / "state"), "WARRENER_HONOUR_LOAD": "false", "TERM": "xterm"}
-        return cls(folder, clean | ours)
+        return cls(folder, clean | ours | settings)
 
     def types(self, *words: str, **given: str) -> subprocess.CompletedProcess[str]:
         """Type a command; `given` are further variables."""

@@ -106,6 +106,7 @@ class Client(Calling, DeploymentQuestions, Pages):
         tags: Sequence[str] = (),
         note: str = "",
         rescue: Mapping[str, Json] | None = None,
+        **more: Any,
     ) -> Run:
         """Submit a workflow (built, a mapping, or the path of a YAML file); returns when its run is committed.
 
@@ -113,9 +114,10 @@ class Client(Calling, DeploymentQuestions, Pages):
         this waits and tries again. Raises InvalidWorkflow, GatewayUnavailable, Overloaded.
 
         `rescue`: what an earlier run has done (see `rescue_file`), and this one need not do again.
+        `more`: `task_class`, `project` and `strict`, as `RunAsked` has them.
         """
         one = requests.one_run(
-            params, key=key, priority=priority, logical_time=logical_time, tags=tags, note=note, rescue=rescue
+            params, key=key, priority=priority, logical_time=logical_time, tags=tags, note=note, rescue=rescue, **more
         )
         return self.submit_many(workflow, [one], owner=owner)[0]
 

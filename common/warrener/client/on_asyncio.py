@@ -97,6 +97,7 @@ class AsyncClient(AsyncCalling, AsyncDeploymentQuestions, AsyncPages):
         tags: Sequence[str] = (),
         note: str = "",
         rescue: Mapping[str, Json] | None = None,
+        **more: Any,
     ) -> AsyncRun:
         """Submit a workflow (built, a mapping, or the path of a YAML file); returns when its run is committed.
 
@@ -105,7 +106,7 @@ class AsyncClient(AsyncCalling, AsyncDeploymentQuestions, AsyncPages):
         InvalidWorkflow, GatewayUnavailable, Overloaded.
         """
         one = requests.one_run(
-            params, key=key, priority=priority, logical_time=logical_time, tags=tags, note=note, rescue=rescue
+            params, key=key, priority=priority, logical_time=logical_time, tags=tags, note=note, rescue=rescue, **more
         )
         definition = requests.definition_text(workflow)
         return AsyncRun(self, await self._together.submit(definition, owner or self._owner, one))

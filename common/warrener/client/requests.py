@@ -6,7 +6,8 @@ import json
 import re
 import secrets
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from datetime import datetime
 from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Protocol
@@ -108,6 +109,8 @@ def written(run: RunAsked) -> str:
         asked["params"] = run.params
     if run.priority is not None:
         asked["priority"] = run.priority
+    if run.task_class or run.project or run.strict:
+        asked |= run.model_dump(include={"task_class", "project", "strict"}, exclude_defaults=True)
     if run.logical_time is not None:
         asked["logical_time"] = run.logical_time.isoformat()
     if run.tags:
@@ -299,35 +302,34 @@ def whole_log_page(run: str, task: str, *, attempt: int | None, start: int) -> A
     return Ask("GET", path_of("runs", run, "tasks", task, "logs", "whole"), query)
 
 
-def apply_targets(file: Mapping[str, Json], after: int) -> Ask:
-    """Ask for another targets file, which follows a version."""
-    return Ask("PUT", "/targets", body={"file": dict(file), "after": after, "by": default_owner()})
+def apply_file(path: str, file: Mapping[str, Json], after: int) -> Ask:
+    """Ask for another file of admins, which follows a version."""
+    return Ask("PUT", path, body={"file": dict(file), "after": after, "by": default_owner()})
 
 
-def drain(name: str, *, host: bool, reason: str, by: str | None) -> Ask:
-    """Ask that a worker or a host gets no more work."""
-    body = {"by": by or default_owner(), "reason": reason}
-    return Ask("PUT", path_of("drains", "host" if host else "worker", name), body=body)
+def drain(what: str, name: str, reason: str, by: str | None, **moments: datetime | None) -> Ask:
+    """Ask that workers get no more work, or that tasks are paused."""
+    times = {field: moment.isoformat() for field, moment in moments.items() if moment is not None}
+    return Ask("PUT", path_of("drains", what, name), body={"by": by or default_owner(), "reason": reason, **times})
 
 
-def pause_target(name: str, *, reason: str, by: str | None) -> Ask:
-    """Ask that a target gets no more jobs."""
-    return Ask("PUT", path_of("drains", "target", name), body={"by": by or default_owner(), "reason": reason})
+def undrain(what: str, name: str) -> Ask:
+    """Ask for the end of a drain or a pause."""
+    return Ask("DELETE", path_of("drains", what, name), safe=False)
 
 
-def resume_target(name: str) -> Ask:
-    """Ask that a target gets jobs again."""
-    return Ask("DELETE", path_of("drains", "target", name), safe=False)
-
-
-def undrain(name: str, *, host: bool) -> Ask:
-    """Ask that a worker or a host works again."""
-    return Ask("DELETE", path_of("drains", "host" if host else "worker", name), safe=False)
-
-
-def set_limit(name: str, most: int, *, reason: str, by: str | None) -> Ask:
+def set_limit(name: str, reason: str, by: str | None, **fields: Json) -> Ask:
     """Ask for a limit."""
-    return Ask("PUT", path_of("limits", name), body={"most": most, "by": by or default_owner(), "reason": reason})
+    given = {field: value for field, value in fields.items() if value is not None}
+    return Ask("PUT", path_of("limits", name), body={**given, "by": by or default_owner(), "reason": reason})
 
 
-# ── what is answered ────────────────────────────────────────────────────────────────────────────────────────────
+def hold(name: str, seconds: float, weight: int, reason: str, hold_id: str | None) -> Ask:
+    """Ask for a hold, or for more time for one."""
+    body = {"seconds": seconds, "weight": weight, "by": default_owner(), "reason": reason}
+    return Ask("PUT", path_of("limits", name, "holds", hold_id or secrets.token_hex(6)), body=body)
+
+
+def plan(workflow: Workflow | Mapping[str, Json] | Path | str, run: RunAsked, owner: str | None) -> Ask:
+    """Ask how a run would go."""
+    return replace(submission(workflow, owner=owner, runs=[run]), path="/plans")

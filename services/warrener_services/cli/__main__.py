@@ -16,6 +16,8 @@ import typer
 from typer.core import TyperGroup
 
 from warrener.errors import Refused, WarrenerError
+from warrener_services.cli.fleet import scheduling
+from warrener_services.cli.runs import plan
 
 from .doctor import command as doctor
 from .fleet import drain, elastic, find, limits, targets, workers
@@ -84,8 +86,8 @@ def _top(
 
 
 for _part in (
-    submit, runs, tasks, interventions, revisions, logs, init, validate, import_, serve, workers, drain, limits,
-    targets, find, settings, config, health, elastic, parked, alerts, archive, backup, clean, doctor,
+    submit, runs, tasks, interventions, revisions, logs, init, validate, plan, import_, serve, workers, drain, limits,
+    scheduling, targets, find, settings, config, health, elastic, parked, alerts, archive, backup, clean, doctor,
 ):  # fmt: skip
     _part.register(app)
 

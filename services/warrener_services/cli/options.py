@@ -33,3 +33,6 @@ def named_task(run: str, task: str | None) -> tuple[str, str]:
     if task is None:
         raise Refused(f"name a task of the run too: {run}/TASK; `warrener status {run}` lists them")
     return run, task
+
+
+COURTESY = "Shares, quotas and `allow` go by the owner or project that a caller claims: a courtesy, no protection."

@@ -5,14 +5,20 @@ from __future__ import annotations
 import asyncio
 import pickle
 import sys
+from collections import Counter
+from collections.abc import Sequence
 from datetime import datetime
 
 from warrener.client.views.runs import Submitted
-from warrener.errors import InvalidWorkflow
-from warrener.rules.limits import unknown
+from warrener.errors import Conflict, InvalidWorkflow, Overloaded
+from warrener.lanes import lane_in
+from warrener.rules.limits import unfit
+from warrener.store import Transaction
 from warrener.store.limits import bounds_in
-from warrener.workflows.targets_file.described import Described
+from warrener.workflows.matching import none_matches, planned_candidate
+from warrener.workflows.scheduling_file.door import rejection
 from warrener.workflows.templates.cost import READ_AT_ONCE_S, reading_s
+from warrener_services.gateway.submissions.checking import AdminFiles
 
 from .callers import Caller
 from .gateway import Gateway
@@ -23,22 +29,21 @@ _SHORT_BYTES = 4 * 1024
 _LONG_BYTES = 1024 * 1024
 """The longest submission that a thread checks. A longer one, or one with slow templates, would hold up the loop for
 seconds."""
+_QUOTA_AGAIN_S = 5.0
 _CHECK_APART = "from warrener_services.gateway.submissions.checking import main; main()"
 
 
 async def accept(gateway: Gateway, caller: Caller, body: bytes) -> Submitted:
     """Accept the runs of a submission (JSON), all or none; return after the commit.
 
-    Raises InvalidWorkflow with every problem, Unreadable, Overloaded.
+    Raises InvalidWorkflow with every problem, Unreadable, Conflict, Overloaded.
     """
     found = await checked(gateway, caller, body)
-    misfits = [*found.misfits]
-    if found.limits:
-        misfits += unknown(found.limits, await gateway.read(lambda tx: bounds_in(tx.limits)))
-    if misfits:
-        names = [row.name for row in found.rows]
-        if len(await gateway.read(lambda tx: tx.runs.known(names))) < len(set(names)):
-            raise InvalidWorkflow(misfits)
+    misfits, warnings = await misfits_of(gateway, found), unmatched(gateway, found)
+    misfits += warnings if found.strict else ()
+    most = (await gateway.files()).scheduling.quota(found.rows[0].owner).max_queued
+    if misfits or most is not None or found.rows[0].when_full == "reject":
+        await gateway.read(lambda tx: _let_in(tx, gateway, found, misfits, most))
     await gateway.backlog.add(
         len(found.rows), gateway.clock.now(), lambda most: gateway.read(lambda tx: tx.runs.count_accepted(most))
     )
@@ -46,33 +51,71 @@ async def accept(gateway: Gateway, caller: Caller, body: bytes) -> Submitted:
     new = {row.shard for row, run in zip(found.rows, submitted.runs, strict=True) if run.new}
     if new:
         gateway.wake(new)
+    if warnings:
+        noted = {"note": "\n".join(warnings)}
+        return Submitted(
+            runs=[run.model_copy(update=noted) if run.new else run for run in submitted.runs[:1]] + submitted.runs[1:]
+        )
     return submitted
+
+
+async def misfits_of(gateway: Gateway, found: Checked) -> list[str]:
+    """Return why the deployment takes no new runs of a submission: for its targets, classes or limits."""
+    bounds = await gateway.read(lambda tx: bounds_in(tx.limits)) if found.limits else {}
+    return [*found.misfits, *unfit(found.limits, bounds)]
+
+
+def unmatched(gateway: Gateway, found: Checked) -> list[str]:
+    """Return a sentence for each task of a submission that none of the known workers of its lane could do."""
+    run, now, sentences = found.rows[0], gateway.clock.now(), []
+    for task in found.choosy:
+        places = gateway.roll.places(lane_in(task.lane), now)
+        if (places or found.strict) and (says := none_matches(planned_candidate(task, run), places)):
+            sentences.append(f"tasks.{task.name}: no known worker could do it; {says}")
+    return sentences
+
+
+def _let_in(tx: Transaction, gateway: Gateway, found: Checked, misfits: Sequence[str], most: int | None) -> None:
+    """Refuse a submission for its new runs; to ask again for those that are there is always right."""
+    known = tx.runs.known([row.name for row in found.rows])
+    new = {row.name: row for row in found.rows if row.name not in known}.values()
+    if new and misfits:
+        raise InvalidWorkflow(misfits)
+    beside: Counter[str | None] = Counter()
+    for row in new:
+        if says := rejection(tx, row, beside[row.concurrency]):
+            raise Conflict(says)
+        beside[row.concurrency] += 1
+    if says := gateway.open_runs.let_in(tx, found.rows[0].owner, len(new), most, gateway.clock.now()):
+        if most is not None and len(new) > most:
+            raise InvalidWorkflow([f"{len(new):,} runs at once are more than the quota of their owner: {most:,}"])
+        raise Overloaded(says, retry_after_s=_QUOTA_AGAIN_S)
 
 
 async def checked(gateway: Gateway, caller: Caller, body: bytes) -> Checked:
     """Check a submission where it holds nobody up; raises InvalidWorkflow with every problem, and Unreadable."""
-    now, shards, described = gateway.clock.now(), gateway.known_shards(), await gateway.described()
+    now, shards, files = gateway.clock.now(), gateway.known_shards(), await gateway.files()
     if len(body) <= _SHORT_BYTES and b"&" not in body:  # with anchors, a short text of YAML may have a long meaning
-        return check(body, now, shards, caller.project, described)
-    within = await asyncio.to_thread(_check_within, body, now, shards, caller.project, described)
-    return within or await _check_apart(body, now, shards, caller.project, described)
+        return check(body, now, shards, caller.project, files)
+    within = await asyncio.to_thread(_check_within, body, now, shards, caller.project, files)
+    return within or await _check_apart(body, now, shards, caller.project, files)
 
 
-def _check_within(body: bytes, now: datetime, shards: int, project: str, described: Described) -> Checked | None:
+def _check_within(body: bytes, now: datetime, shards: int, project: str, files: AdminFiles) -> Checked | None:
     """Check a submission in a thread; None for one that would keep it for long."""
     if len(body) > _LONG_BYTES or reading_s(body.decode(errors="replace")) > READ_AT_ONCE_S:
         return None
-    return check(body, now, shards, project, described)
+    return check(body, now, shards, project, files)
 
 
-async def _check_apart(body: bytes, now: datetime, shards: int, project: str, described: Described) -> Checked:
+async def _check_apart(body: bytes, now: datetime, shards: int, project: str, files: AdminFiles) -> Checked:
     """Check a long submission in a process of its own, whose memory goes with it."""
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-c", _CHECK_APART, now.isoformat(), str(shards), project,
         stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
     )  # fmt: skip
     try:
-        written, _ = await process.communicate(pickle.dumps((body, described)))
+        written, _ = await process.communicate(pickle.dumps((body, files)))
     finally:
         if process.returncode is None:
             process.kill()

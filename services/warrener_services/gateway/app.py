@@ -40,6 +40,7 @@ from .routes import (
     parked,
     revisions,
     runs,
+    scheduling,
     targets,
     task_pages,
     tasks,
@@ -119,6 +120,7 @@ def make_app(gateway: Gateway, *, tokens: Tokens, refusals: Refusals) -> App:
     app.state.gateway = gateway
     parts = (
         runs, interventions, revisions, task_pages, tasks, parked, alerts, deployment, drains, limits, configuration,
+        scheduling,
         targets,
     )  # fmt: skip
     for part in parts:

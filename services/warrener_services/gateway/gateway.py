@@ -21,7 +21,12 @@ from warrener.runtime.parts import migrated
 from warrener.settings import Settings
 from warrener.store import Store, Transaction
 from warrener.store.configuration import values_of
-from warrener.workflows.targets_file.described import NO_FILE, Described, Holding, holding
+from warrener.workflows.scheduling_file.door import OpenRuns
+from warrener.workflows.scheduling_file.scheduling import InForce, in_force
+from warrener.workflows.targets_file.described import NO_FILE, Holding, holding
+from warrener_services.gateway.shown.outlook import Outlook
+from warrener_services.gateway.shown.worker_states import standing
+from warrener_services.gateway.submissions.checking import AdminFiles
 
 from .lately import Lately
 from .shown.pools import Pools
@@ -33,6 +38,8 @@ from .submissions.intake import Intake
 log = structlog.get_logger(__name__)
 T = TypeVar("T")
 
+HEEDED_WITHIN_S = 1.2
+"""Schedulers read the words of admins once a second."""
 _WAKE_TIMEOUT_S = 5.0
 _WAKE_PAUSE_S = 0.01
 """The time between two wake-ups: a scheduler takes up many runs in one tick for little more than one."""
@@ -65,6 +72,8 @@ class Gateway:
     """The state of the parts is shared, because any client may ask for the gateway's health, at any rate."""
     _targets: Lately[Holding] = field(default_factory=lambda: Lately(lambda _holding: 1.0))
     _known_targets: Holding = NO_FILE
+    open_runs: OpenRuns = field(default_factory=OpenRuns)
+    _scheduling: InForce = field(default_factory=InForce)
     _to_wake: set[int] = field(default_factory=set)
     _woken: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -90,24 +99,31 @@ class Gateway:
         rows = await self.store.read(lambda tx: tx.configuration.all())
         self.take_over(values_of(rows))
 
-    async def described(self) -> Described:
-        """Return the targets file, as it was within the last second.
+    async def files(self) -> AdminFiles:
+        """Return the files of admins, as they were within the last second.
 
-        If it cannot be read, the last one serves: schedulers judge each run anyway.
+        If one cannot be read, the last one serves: schedulers judge each run anyway.
         """
 
         async def look() -> Holding:
             known = self._known_targets
             try:
+                self._scheduling = await self.read(lambda tx: in_force(tx, self._scheduling))
                 self._known_targets = await self.read(lambda tx: holding(tx, known))
             except (Unavailable, ValueError) as error:
-                log.warning("runs are accepted by an earlier targets file", version=known.version, reason=str(error))
+                log.warning("runs are accepted by an earlier file", version=known.version, reason=str(error))
             return self._known_targets
 
-        return (await self._targets(look)).described
+        return AdminFiles((await self._targets(look)).described, self._scheduling.file)
 
-    def heed_targets(self) -> None:
-        """Read the targets file again for the next submission."""
+    async def outlook(self) -> Callable[[Transaction], Outlook]:
+        """Return what makes the outlook of this moment within a transaction."""
+        file, now = (await self.files()).scheduling, self.clock.now()
+        heard = self.roll.call(now)
+        return lambda tx: Outlook(tx, self.roll, standing(heard, tx, now), file, now)
+
+    def heed_files(self) -> None:
+        """Read the files of admins again for the next submission."""
         self._targets = Lately(lambda _holding: 1.0)
 
     async def read(self, work: Callable[[Transaction], T]) -> T:

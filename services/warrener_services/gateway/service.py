@@ -16,7 +16,7 @@ from warrener.broker import Delivery, Message
 from warrener.ids import WorkerName, new_token
 from warrener.messages.events import Events
 from warrener.messages.heartbeats import Heartbeat, RollCall
-from warrener.messages.hints import Elastic, Members
+from warrener.messages.hints import Demand, Elastic, Members
 from warrener.messages.topology import CONTROL, control, events
 from warrener.messages.wire import Body, encode
 from warrener.runtime.listening import listen, read
@@ -31,7 +31,7 @@ from .gateway import Gateway
 log = structlog.get_logger(__name__)
 
 _PREFETCH = 500
-_ABOUT_WORKERS = (Heartbeat.KIND, Members.KIND, Elastic.KIND)
+_ABOUT_WORKERS = (Heartbeat.KIND, Members.KIND, Elastic.KIND, Demand.KIND)
 
 
 async def serve(gateway: Gateway, sock: socket.socket, *, tokens: Tokens, shards: int, stop_timeout: timedelta) -> None:
@@ -89,7 +89,9 @@ async def _hear(gateway: Gateway) -> None:
     """Keep the roll up to date by the workers' heartbeats, until cancelled."""
 
     async def heed(deliveries: Sequence[Delivery]) -> None:
-        for body in read((one for one in deliveries if one.kind in _ABOUT_WORKERS), Heartbeat, Members, Elastic):
+        for body in read(
+            (one for one in deliveries if one.kind in _ABOUT_WORKERS), Heartbeat, Members, Elastic, Demand
+        ):
             _take(gateway, body)
         if unknown := gateway.roll.to_describe(gateway.clock.now()):
             await gateway.broker.publish(_roll_call(gateway, unknown))
@@ -97,7 +99,7 @@ async def _hear(gateway: Gateway) -> None:
     async def begun() -> None:
         await gateway.broker.publish(_roll_call(gateway))
 
-    queue = control(gateway.name, "heartbeat", "member", "elastic")
+    queue = control(gateway.name, "heartbeat", "member", "elastic", "demand")
     await listen(gateway.broker, [queue], heed, rng=gateway.rng, prefetch=_PREFETCH, begun=begun)
 
 
@@ -111,6 +113,8 @@ def _take(gateway: Gateway, body: Body) -> None:
         gateway.roll.hear(body, gateway.clock.now())
     elif isinstance(body, Members):
         gateway.roll.hear_gossip(body, gateway.clock.now())
+    elif isinstance(body, Demand):
+        gateway.roll.hear_demand(body, gateway.clock.now())
     elif isinstance(body, Elastic):
         gateway.pools.hear(body, gateway.clock.now())
 

@@ -45,6 +45,8 @@ class WorkerView(View):
     """The worker's tag in the gossip pool; usually a few seconds old."""
     digest: Text = ""
     attributes: Attributes | None = None
+    dedicated: list[Text] = Field(default=[], max_length=MANY, description="The only tasks that it does.")
+    speed: Load = Field(default=1.0, description="That of its host for its kind, against the fleet's mean.")
     withheld: Number = Field(default=0, description="How many slots it keeps empty for the load of its host.")
     limit: Number | None = Field(default=None, description="How many slots it may fill, if not all; it says so itself.")
     beside: list[Text] = Field(
@@ -68,20 +70,25 @@ class ConfiguredAsked(Asked):
     value: str = Field(max_length=200)
 
 
-class TargetsView(View):
-    """A version of the targets file; 0: there never was one."""
+class FileView(View):
+    """A version of a file that admins apply; 0: there never was one."""
 
     version: Number
-    file: dict[Text, Json] = Field(default={}, max_length=MANY, description="Its targets and programs.")
+    file: dict[Text, Json] = Field(default={}, max_length=MANY, description="Its content.")
     by: Text = ""
     at: Instant | None = None
+
+
+class TargetsView(FileView):
+    """A version of the targets file."""
+
     paused: dict[Text, Text] = Field(default={}, max_length=MANY, description="By target: who has paused it, and why.")
 
 
-class TargetsAsked(Asked):
-    """A targets file that should hold."""
+class FileAsked(Asked):
+    """A targets file, or a scheduling file, that should hold."""
 
-    file: dict[str, Json] = Field(description="Its targets and programs; empty: the deployment describes none.")
+    file: dict[str, Json] = Field(description="Its content; empty: as without a file.")
     after: int = Field(ge=0, le=2**31 - 2, description="The version that it follows.")
     by: Annotated[str, Storable] = Field(
         default="somebody", min_length=1, max_length=100, description="The person who applies it."
@@ -103,9 +110,11 @@ class MemberView(View):
 
 
 class DrainView(View):
-    """A worker, a host or a target that gets no more work, by the word of a person."""
+    """Workers that get no more work, or tasks that are paused, by the word of a person."""
 
-    what: Literal["worker", "host", "target"]
+    what: Text
+    begins_at: Instant | None = None
+    ends_at: Instant | None = None
     name: Text
     by: Text
     reason: Text = ""
@@ -115,6 +124,8 @@ class DrainView(View):
 class DrainAsked(Asked):
     """The wish for a drain, with its reason."""
 
+    begins_at: Instant | None = Field(default=None, description="When it begins; default: now.")
+    ends_at: Instant | None = Field(default=None, description="When it ends by itself.")
     by: Annotated[str, Storable] = Field(
         default="somebody", min_length=1, max_length=100, description="The person who wants it."
     )
@@ -126,6 +137,8 @@ class LimitView(View):
 
     name: Text
     most: Number | None = Field(default=None, description="The most that may go on; null: it was removed.")
+    rate: Text = Field(default="", description="How many tasks may start in some time, such as 100/1m.")
+    burst: Number | None = None
     used: Number = 0
     waiting: Number = Field(default=0, description="How many ready tasks name it; those with room for them included.")
     by: Text = ""
@@ -141,17 +154,44 @@ class LimitTask(View):
     since: Instant | None = None
 
 
+class HoldView(View):
+    """A part of a limit that a person or an outside program has."""
+
+    id: Text
+    name: Text
+    weight: Number
+    by: Text
+    reason: Text = ""
+    at: Instant
+    until: Instant
+    granted: bool = Field(description="Whether tasks have made room for it; until then it only keeps new ones out.")
+
+
+class HoldAsked(Asked):
+    """The wish for a hold."""
+
+    seconds: float = Field(ge=1, le=366 * 86_400, allow_inf_nan=False, description="For how long, from now.")
+    weight: int = Field(default=1, ge=1, le=1_000_000, strict=True)
+    by: Annotated[str, Storable] = Field(
+        default="somebody", min_length=1, max_length=100, description="The person who wants it."
+    )
+    reason: Annotated[str, Storable] = Field(default="", max_length=500, description="Why.")
+
+
 class LimitDetail(LimitView):
     """A limit with the tasks that have it, and the next ones, the first of each."""
 
     held_by: list[LimitTask] = Field(default=[], max_length=MANY)
+    holds: list[HoldView] = Field(default=[], max_length=MANY)
     next: list[LimitTask] = Field(default=[], max_length=MANY)
 
 
 class LimitAsked(Asked):
     """The wish for a limit."""
 
-    most: int = Field(ge=0, le=1_000_000, strict=True, description="The most that may go on at a time.")
+    most: int | None = Field(None, ge=0, le=1_000_000, strict=True, description="The most that may go on at a time.")
+    rate: str | None = Field(None, max_length=40, description="How many tasks may start in some time, such as 100/1m.")
+    burst: int | None = Field(None, ge=1, le=1_000_000, strict=True, description="How many at once after a rest.")
     by: Annotated[str, Storable] = Field(
         default="somebody", min_length=1, max_length=100, description="The person who wants it."
     )

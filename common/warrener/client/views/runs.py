@@ -10,7 +10,7 @@ from warrener.client.views import LIMIT, Asked, View
 from warrener.client.views.interventions import InterventionView
 from warrener.client.views.tasks import TaskView
 from warrener.ids import DEFAULT_PROJECT
-from warrener.messages.wire import MOST_TAGS, KeyText, NameText, NoteText, TagText
+from warrener.messages.wire import MOST_TAGS, KeyText, NameText, NoteText, ProjectText, TagText
 from warrener.runs import FINAL
 from warrener.values.bounds import MANY, Number, Storable, Text
 from warrener.values.instants import Instant
@@ -28,6 +28,9 @@ class RunAsked(Asked):
     priority: Annotated[int, Field(ge=0, le=9)] | None = Field(
         default=None, description="0 to 9, 9 goes first; overrides the priority of every task."
     )
+    task_class: NameText | None = Field(default=None, description="The class of every task, such as urgent.")
+    project: ProjectText | None = Field(default=None, description="Its project: a part of its key, and of its folder.")
+    strict: bool = Field(default=False, description="Refuse it if no known worker could do one of its tasks.")
     logical_time: Instant | None = Field(default=None, description="The moment that the run is about.")
     tags: list[TagText] = Field(
         default_factory=list, max_length=MOST_TAGS, description="Words to find the run again by."
@@ -76,7 +79,7 @@ class SubmittedRun(View):
     id: Text
     key: Text
     new: bool = True
-    note: Text = Field(default="", description="How the request differs from the run of its key.")
+    note: Text = Field(default="", description="How the request differs from the run of its key; or a warning.")
 
 
 class Submitted(View):

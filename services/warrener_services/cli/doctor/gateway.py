@@ -10,6 +10,8 @@ from warrener.client.views.fleet import Health
 from warrener.errors import WarrenerError
 from warrener.rules.alerts import redacted
 from warrener.settings import Settings
+from warrener.workflows.scheduling_file.scheduling import read_scheduling
+from warrener_services.cli.options import COURTESY
 
 from .findings import Finding, fault, unused, warning, well
 
@@ -22,6 +24,8 @@ async def look(settings: Settings) -> list[Finding]:
         async with AsyncClient(settings.gateway_url, token=settings.token) as client:
             health = await client.health()
             workers = len(await client.workers()) if health.store else 0
+            is_ours = health.store and health.version == version("warrener")
+            trusts = is_ours and read_scheduling((await client.scheduling()).file).trusts_owners
     except WarrenerError as error:
         if settings.gateway or settings.listen:
             return [fault(_ABOUT, str(error), "start it, or correct WARRENER_GATEWAY (or _LISTEN) and WARRENER_TOKEN")]
@@ -34,7 +38,8 @@ async def look(settings: Settings) -> list[Finding]:
                 "start `warrener up`; set WARRENER_STATE for one in another folder, WARRENER_BROKER for a fleet",
             )
         ]
-    return list(judge(health, workers, where=redacted(settings.gateway_url), own=version("warrener")))
+    found = judge(health, workers, where=redacted(settings.gateway_url), own=version("warrener"))
+    return [*found, *([unused("scheduling", COURTESY)] if trusts else [])]
 
 
 def judge(health: Health, workers: int, *, where: str, own: str) -> Iterator[Finding]:

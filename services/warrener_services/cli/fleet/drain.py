@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import re
 import time
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from warrener.errors import Refused
 from warrener_services.cli.options import AsJson
 
 if TYPE_CHECKING:
     from warrener.client.blocking import Client
-    from warrener.client.views.fleet import WorkerView
+    from warrener.client.views.fleet import DrainView, WorkerView
 
 _PANEL = "Programs"
 _LOOK_EVERY_S = 0.5
@@ -24,8 +27,10 @@ _DRAIN = """\
 [bold]Examples[/bold]
   warrener drain job-submission-3 --reason "new disk"
   warrener drain --host node7 --wait && ssh node7 reboot
+  warrener drain --host node7 --from 22:00 --until 06:00
 
 It gets no more work, and running attempts go on to their end. The drain outlasts restarts.
+Before --from, nothing begins there that would probably still run then.
 """
 
 
@@ -40,6 +45,8 @@ def drain(
     *,
     host: OfHost = False,
     reason: Annotated[str, typer.Option(help="The reason, for other people.")] = "",
+    begin: Annotated[str | None, typer.Option("--from", metavar="TIME", help="The next 22:00, or a moment.")] = None,
+    until: Annotated[str | None, typer.Option(metavar="TIME", help="When it gets work again by itself.")] = None,
     wait: Annotated[bool, typer.Option("--wait", help="Return after the last attempt there.")] = False,
     as_json: AsJson = False,
 ) -> None:
@@ -47,8 +54,11 @@ def drain(
     from warrener.client.blocking import Client
     from warrener_services.cli.screen import say, say_json
 
+    now = datetime.now().astimezone()
+    begins_at = None if begin is None else next_moment(begin, now, "--from")
+    ends_at = None if until is None else next_moment(until, begins_at or now, "--until")
     with Client() as client:
-        done = client.drain(name, host=host, reason=reason)
+        done = client.drain(name, host=host, reason=reason, begins_at=begins_at, ends_at=ends_at)
         if wait:
             _wait(client, name, host=host)
     if as_json:
@@ -56,7 +66,7 @@ def drain(
     elif wait:
         say(f"{_called(name, host=host)} is drained: nothing runs there.")
     else:
-        say(f"{_called(name, host=host)} gets no more work; running attempts go on to their end.")
+        say(f"{_called(name, host=host)} gets no more work{during(done)}; running attempts go on to their end.")
 
 
 def undrain(name: TheName, *, host: OfHost = False, as_json: AsJson = False) -> None:
@@ -70,6 +80,23 @@ def undrain(name: TheName, *, host: OfHost = False, as_json: AsJson = False) -> 
         say_json(done)
     else:
         say(f"{_called(name, host=host)} gets work again.")
+
+
+def next_moment(text: str, after: datetime, option: str) -> datetime:
+    """Read a moment, or a time of day of this host: the first one after another moment. Raises Refused."""
+    try:
+        if not re.fullmatch(r"[0-9]{1,2}:[0-9:]+", text):
+            return datetime.fromisoformat(text).astimezone()
+        day = datetime.fromisoformat(f"{after.astimezone():%Y-%m-%d}T{'0' * (text[1] == ':')}{text}")
+        return (day if day.astimezone() > after else day + timedelta(days=1)).astimezone()
+    except (ValueError, OverflowError):
+        raise Refused(f"{option} {text[:40]!r} is no time; write 22:00, or 2026-12-23T22:00Z") from None
+
+
+def during(drain: DrainView) -> str:
+    """Write the times of a drain, as the end of a sentence."""
+    times = (("from", drain.begins_at), ("until", drain.ends_at))
+    return "".join(f" {word} {at.astimezone():%Y-%m-%d %H:%M %Z}" for word, at in times if at is not None)
 
 
 def _called(name: str, *, host: bool) -> str:

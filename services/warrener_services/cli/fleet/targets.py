@@ -62,25 +62,13 @@ def apply(
 ) -> None:
     """Let a targets file hold, in place of the present one; names every problem with its line."""
     from warrener.client.blocking import Client
-    from warrener.workflows.targets_file.described import changes
-    from warrener.workflows.targets_file.reading import read_targets
-    from warrener_services.cli.screen import say, say_json
+    from warrener.workflows.reading.admin_files import read_admin_file
+    from warrener.workflows.targets_file.described import read_described
+    from warrener_services.cli.fleet.applying import apply_file
 
-    wanted = read_targets(file)
+    wanted = read_admin_file(file, read_described)
     with Client() as client:
-        present = client.targets()
-        lines = changes(present.file, wanted)
-        if lines and not dry_run:
-            present = client.apply_targets(wanted, after=present.version)
-    if as_json:
-        say_json({"changes": lines, "version": present.version, "applied": bool(lines) and not dry_run})
-        return
-    for line in lines:
-        say(line)
-    if not lines:
-        say("Nothing changes.")
-    elif not dry_run:
-        say(f"Version {present.version} holds for runs that are planned from now on.")
+        apply_file(wanted, client.targets(), None if dry_run else client.apply_targets, as_json=as_json)
 
 
 @targets.command("list")

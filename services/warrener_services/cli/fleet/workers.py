@@ -156,6 +156,8 @@ def _facts(worker: WorkerView, member: MemberView | None) -> Iterable[tuple[str,
     yield "slots", f"{worker.free} free of {worker.slots}, {worker.attempts} attempts held"
     yield "withheld", f"{worker.withheld} of its slots, for the load of its host" if worker.withheld else ""
     yield "load", f"{worker.load:.2f} per core"
+    yield "speed", f"{worker.speed:g} times the mean of its kind" if worker.speed != 1 else ""
+    yield "only for", " ".join(worker.dedicated)
     yield "host", f"{worker.host} at site {worker.site}"
     yield "beside", f"{', '.join(worker.beside)}: stands by, to take over its jobs" if worker.beside else ""
     if worker.member is not None:
@@ -168,7 +170,12 @@ def _facts(worker: WorkerView, member: MemberView | None) -> Iterable[tuple[str,
     if (has := worker.attributes) is not None:
         yield "cores", str(has.cores)
         yield "memory", f"{has.memory_mib / 1024:.1f} GiB"
-        yield "GPUs", str(has.gpus)
+        yield (
+            "GPUs",
+            f"{has.gpus} {has.gpu_model}, {has.gpu_memory_mib / 1024:.0f} GiB" if has.gpu_model else str(has.gpus),
+        )
+        yield "disk", f"{has.disk_mib / 1024:,.0f} GiB" if has.disk_mib else ""
+        yield "version", f"{has.warrener}, build {has.build}" if has.build else has.warrener
         yield "system", f"{has.platform}, Python {has.python}"
         yield "software", " ".join(has.software)
         yield "labels", " ".join(f"{name}={value}" if value else name for name, value in sorted(has.labels.items()))

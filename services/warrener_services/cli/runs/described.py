@@ -9,9 +9,10 @@ from warrener.client.blocking import Client
 from warrener.errors import Unavailable, WarrenerError
 from warrener.kinds import Kind
 from warrener.lanes import limits_in
-from warrener.rules.limits import unknown, uses_of
+from warrener.rules.limits import unfit, uses_of
 from warrener.values.problems import Problem
 from warrener.workflows.definition import Definition
+from warrener.workflows.fields.task_fields import family_of
 from warrener.workflows.targets_file.described import read_described
 from warrener.workflows.targets_file.fitting import wrong_jobs
 from warrener_services.cli.screen import say_aside
@@ -44,8 +45,8 @@ def wrong_names(definition: Definition) -> Iterator[Problem]:
 def _without_bound(definition: Definition, bounds: Mapping[str, int]) -> Iterator[Problem]:
     """Yield the limits of tasks that nobody has set."""
     for task in definition.written:
-        names = [use.name for use in uses_of(limits_in(task.lane))]
-        for says in unknown(names, bounds):
+        families = [use._replace(name=family_of(use.name)) for use in task.open_limits]
+        for says in unfit([*uses_of(limits_in(task.lane)), *families], bounds):
             yield Problem(("tasks", task.name, "limits"), says)
 
 

@@ -16,6 +16,10 @@ if TYPE_CHECKING:
 
 _PANEL = "Runs"
 Reason = Annotated[str, typer.Option(help="Why; it is kept with the run.")]
+_PAUSED = ("workflow", "class", "kind", "owner", "project", "limit", "site", "target", "host", "worker")
+RunOrMore = Annotated[
+    str, typer.Argument(metavar="RUN", help=f"The id of a run; or WHAT=NAME, as class=batch: {', '.join(_PAUSED)}.")
+]
 
 _RERUN = """\
 [bold]Examples[/bold]
@@ -144,16 +148,37 @@ def approve(
     )  # fmt: skip
 
 
-def pause(run: TheRun, *, reason: Reason = "", as_json: AsJson = False) -> None:
-    """Pause a run: nothing new begins, and what runs goes on."""
+def pause(run: RunOrMore, *, reason: Reason = "", as_json: AsJson = False) -> None:
+    """Pause a run, a class, an owner or more: nothing new begins, and what runs goes on."""
+    if "=" in run:
+        _pause_all(run, reason, as_json=as_json)
+        return
     says = "{} begins nothing new; `warrener resume {}` lets it go on."
     carry_out(lambda client: client.pause(run, reason=reason), says, as_json=as_json)
 
 
-def resume(run: TheRun, *, reason: Reason = "", as_json: AsJson = False) -> None:
-    """Let a paused run go on."""
+def resume(run: RunOrMore, *, reason: Reason = "", as_json: AsJson = False) -> None:
+    """Let a paused run, class, owner or more go on."""
+    if "=" in run:
+        _pause_all(run, None, as_json=as_json)
+        return
     says = "{} goes on; see how it goes with `warrener status {} --watch`."
     carry_out(lambda client: client.resume(run, reason=reason), says, as_json=as_json)
+
+
+def _pause_all(word: str, reason: str | None, *, as_json: bool) -> None:
+    """Pause all that `class=batch` names; without a reason, resume it."""
+    from warrener.client.blocking import Client
+    from warrener.errors import Refused
+    from warrener_services.cli.screen import say, say_json
+
+    what, _, name = word.partition("=")
+    if what not in _PAUSED:
+        raise Refused(f"{word[:40]!r} cannot be paused; before the = stands one of {', '.join(_PAUSED)}")
+    with Client() as client:
+        done = client.resume_all(what, name) if reason is None else client.pause_all(what, name, reason=reason)
+    says = "goes on" if reason is None else f"begins nothing new; `warrener resume {word}` lets it go on"
+    say_json(done) if as_json else say(f"The {what} {name} {says}.")
 
 
 def carry_out(ask: Callable[[Client], Intervened], says: str, *, as_json: bool) -> None:

@@ -34,6 +34,15 @@ _EPILOG = r"""
 With --watch the exit code is 0 when the run succeeded, and 1 when it did not. Ctrl-C stops watching, not the run.
 """
 
+Params = Annotated[
+    list[str] | None, typer.Option("--param", "-p", metavar="NAME=VALUE", help="A parameter; may be repeated.")
+]
+ParamsFile = Annotated[Path | None, typer.Option(dir_okay=False, help="A YAML file of parameters.")]
+OfOwner = Annotated[str | None, typer.Option(help="The owner of the run; default: your user's name.")]
+InProject = Annotated[str | None, typer.Option(help="The project of the run, for shares and dedicated workers.")]
+OfClass = Annotated[str | None, typer.Option("--class", help="The class of every task, such as urgent or batch.")]
+WithPriority = Annotated[int | None, typer.Option(min=0, max=9, help="9 goes first; overrides that of every task.")]
+
 
 def register(app: typer.Typer) -> None:
     """Add the command."""
@@ -43,19 +52,18 @@ def register(app: typer.Typer) -> None:
 def submit(
     file: Annotated[str, typer.Argument(metavar="FILE", help="The workflow (YAML); - reads it from stdin.")],
     *,
-    param: Annotated[
-        list[str] | None, typer.Option("--param", "-p", metavar="NAME=VALUE", help="A parameter; may be repeated.")
-    ] = None,
-    params: Annotated[Path | None, typer.Option(dir_okay=False, help="A YAML file of parameters.")] = None,
+    param: Params = None,
+    params: ParamsFile = None,
     param_file: Annotated[
         Path | None,
         typer.Option(metavar="ROWS", dir_okay=False, help="A run for each row of a .csv or .jsonl file of parameters."),
     ] = None,
     key: Annotated[str | None, typer.Option(help="The same owner and key always give the same run.")] = None,
-    owner: Annotated[str | None, typer.Option(help="The owner of the run; default: your user's name.")] = None,
-    priority: Annotated[
-        int | None, typer.Option(min=0, max=9, help="9 goes first; overrides that of every task.")
-    ] = None,
+    owner: OfOwner = None,
+    priority: WithPriority = None,
+    task_class: OfClass = None,
+    project: InProject = None,
+    strict: Annotated[bool, typer.Option("--strict", help="Refuse it if no known worker could do a task.")] = False,
     logical_time: Annotated[
         str | None,
         typer.Option(metavar="MOMENT", help="`run.logical_time` of its templates, as 2026-12-23T06:00Z."),
@@ -79,6 +87,7 @@ def submit(
     definition = read_definition(file)
     values = read_params(definition, param or [], params)
     more: dict[str, Any] = {"key": key, "priority": priority, "logical_time": moment, "tags": tag or (), "note": note}
+    more |= {"task_class": task_class, "project": project, "strict": strict}
     if rescue is not None:
         more["rescue"] = read_mapping(rescue, f"--rescue {rescue}", is_json=True)
     if rescue_to is not None and not watch:
@@ -120,6 +129,8 @@ def submit_definition(
 
     with Client(on_busy=Busy()) as client:
         run = client.submit(definition.definition, values, **more)
+        for warning in run.note.splitlines() if run.new else ():
+            say_aside(f"warning: {warning}")
         if watch:
             code = watch_run(client, run.id, as_json=as_json)
             if code == NO_SUCCESS and rescue_to is not None:

@@ -23,7 +23,7 @@ from warrener.workflows.fields.policy import is_said
 from warrener.workflows.mending.rescue import digests, done_in
 from warrener.workflows.mending.revision import with_added_of, with_fields, with_more
 from warrener.workflows.submission import facts_of
-from warrener_services.gateway.accepting import checked
+from warrener_services.gateway.accepting import checked, misfits_of
 from warrener_services.gateway.callers import Caller
 from warrener_services.gateway.gateway import Gateway
 from warrener_services.gateway.intending import intend
@@ -96,10 +96,13 @@ async def _revise(  # noqa: PLR0917 - who asks, for what, and how
         raise Conflict(f"the definition of run {found.id} {says}. Let a new run do the rest: {rest}")
     params = {**json.loads(found.params), **change.params}
     definition = await asyncio.to_thread(_revised, text, change, more)
-    body = compact({"workflow": definition, "params": params, "key": "revision", "owner": found.owner}).encode()
+    same = {"owner": found.owner, "project": found.project, "task_class": None if found.parent else found.task_class}
+    body = compact(
+        {"workflow": definition, "params": params, "key": "revision", "priority": change.priority, **same}
+    ).encode()
     revised = await checked(gateway, caller, body)
-    if revised.misfits:
-        raise InvalidWorkflow(revised.misfits)
+    if misfits := await misfits_of(gateway, revised):
+        raise InvalidWorkflow(misfits)
     row = revised.definition
     detail: dict[str, Any] = {"digest": row.digest, "was": {"digest": found.digest}}
     if tasks:

@@ -62,7 +62,6 @@ from warrener_services.gateway.shown.found import (
 )
 from warrener_services.gateway.shown.limits import limits_of
 from warrener_services.gateway.shown.results import results_of
-from warrener_services.gateway.shown.worker_states import standing
 
 from .given import TheCaller, TheGateway, TheRun
 
@@ -203,10 +202,10 @@ async def needs(run: TheRun, gateway: TheGateway) -> NeedsPage:
 async def why_of_run(run: TheRun, gateway: TheGateway) -> WaitingPage:
     """Explain in one sentence each why the run and its unfinished tasks wait."""
     now = gateway.clock.now()
-    heard = gateway.roll.call(now)
+    outlook_in = await gateway.outlook()
 
     def look(tx: Transaction) -> WaitingPage:
-        workers = standing(heard, tx, now)
+        outlook = outlook_in(tx)
         row = find_run(tx, run)
         tasks = tx.tasks.of_run(row.id)
         by_n = {task.n: task for task in tasks}
@@ -221,12 +220,13 @@ async def why_of_run(run: TheRun, gateway: TheGateway) -> WaitingPage:
         def sentence_of(task: TaskRow) -> str:
             needs, attempts = [by_n[n] for n in upstream.get(task.n, ())], tx.tasks.attempts(task.ref)
             told: dict[str, Any] = {"deaths": deaths[task.n], "limits": limits, "says": words.get(task.n)}
-            return why(task, row, needs, attempts, workers, now, around=around, **told)
+            return why(task, row, needs, attempts, outlook.workers, now, around=around, outlook=outlook, **told)
 
         sentences = [
             Waiting(task=task.name, state=task.state, why=sentence_of(task)) for task in unfinished[:_EXPLAINED]
         ]
-        says = why_run(row, len(unfinished), now, goes_on=goes_on(tx, row))
+        others = tx.runs.concurrent(row.concurrency, LIMIT) if row.concurrency and row.blocked else ()
+        says = why_run(row, len(unfinished), now, goes_on=goes_on(tx, row), others=others)
         return WaitingPage(run=row.id, state=row.state, why=says, tasks=sentences)
 
     return await gateway.read(look)

@@ -21,7 +21,6 @@ from warrener_services.gateway.shown.explanations import why
 from warrener_services.gateway.shown.found import find_run, find_task, find_task_alone, last_words, task_detail
 from warrener_services.gateway.shown.limits import limits_of
 from warrener_services.gateway.shown.sections import section_of
-from warrener_services.gateway.shown.worker_states import standing
 from warrener_services.gateway.whole_logs import whole_log
 
 from .given import TheGateway, TheRun, TheTask
@@ -64,16 +63,28 @@ async def show(
 async def why_of_task(run: TheRun, name: TheTask, gateway: TheGateway) -> Waiting:
     """Explain in one sentence why the task waits, and what would release it."""
     now = gateway.clock.now()
-    heard = gateway.roll.call(now)
+    outlook_in = await gateway.outlook()
 
     def look(tx: Transaction) -> Waiting:
         its_map = map_before(tx, find_run(tx, run), name)
         row, task, needs = find_task(tx, run, its_map or name)
         deaths = sum(death.task == task.ref for death in tx.restraints.deaths([task.shard]))
-        workers, limits = standing(heard, tx, now), limits_of(tx, [task])
+        outlook, limits = outlook_in(tx), limits_of(tx, [task])
         says, attempts = last_words(tx, [task]).get(task.n), tx.tasks.attempts(task.ref)
         around = around_of(tx, row, [task])
-        sentence = why(task, row, needs, attempts, workers, now, deaths=deaths, limits=limits, says=says, around=around)
+        sentence = why(
+            task,
+            row,
+            needs,
+            attempts,
+            outlook.workers,
+            now,
+            deaths=deaths,
+            limits=limits,
+            says=says,
+            around=around,
+            outlook=outlook,
+        )
         if its_map is not None:
             return Waiting(task=name, state=State.WAITING, why=f"{its_map} has made no such item yet. {sentence}")
         return Waiting(task=task.name, state=task.state, why=sentence)

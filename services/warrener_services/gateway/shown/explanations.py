@@ -21,6 +21,10 @@ from warrener.store.intents import Intervention
 from warrener.store.runs import RunRow
 from warrener.store.tasks import AttemptRow, TaskRow, failed_tries
 from warrener.workflows.fields.policy import policy_of
+from warrener.workflows.matching import names_of_task
+from warrener.workflows.scheduling_file.door import fullness
+from warrener_services.gateway.shown.limits import rated
+from warrener_services.gateway.shown.outlook import Outlook
 
 from .course import Around, why_deferred, why_waiting
 from .limits import full
@@ -40,6 +44,7 @@ def why(  # noqa: PLR0911, PLR0917 - a sentence for each state
     limits: Mapping[str, LimitView] | None = None,
     says: KnownProgress | None = None,
     around: Around | None = None,
+    outlook: Outlook | None = None,
 ) -> str:
     """Explain why a task waits, and what would release it.
 
@@ -55,11 +60,17 @@ def why(  # noqa: PLR0911, PLR0917 - a sentence for each state
         case State.DEFERRED:
             return why_deferred(task, run, around, now) + remade
         case State.READY:
-            taken = full(limits or {}, task.limits)
-            ready = _limited(task, taken, now) if taken else _ready(task, run, upstream, workers, now, deaths)
+            if outlook is not None and (paused := outlook.paused(names_of_task(task, run.owner))):
+                return f"It is ready{_since_ready(task, now)}, but {paused}."
+            taken = full(limits or {}, task)
+            placement = None if outlook is None or taken else outlook.placement(task, run)
+            ready = (
+                _limited(task, taken, now) if taken else _ready(task, run, upstream, workers, now, deaths, placement)
+            )
+            ready += rated(limits or {}, task) + ("" if outlook is None else outlook.standing(task, run))
             return ready + (_stranded(task, run, workers, around.remake) or remade)
         case State.ORDERED:
-            return _ordered(task, workers, now)
+            return _ordered(task, now)
         case State.RUNNING:
             return _running(task, attempts, workers, now, says) + remade
         case State.UNREACHABLE:
@@ -70,10 +81,15 @@ def why(  # noqa: PLR0911, PLR0917 - a sentence for each state
             return _finished(task, now)
 
 
-def why_run(run: RunRow, open_tasks: int, now: datetime, *, goes_on: bool = False) -> str:
-    """Say why a run waits; `goes_on`: it has ended, but has an intent that lets it go on."""
+def why_run(
+    run: RunRow, open_tasks: int, now: datetime, *, goes_on: bool = False, others: Sequence[RunRow] = ()
+) -> str:
+    """Say why a run waits; `goes_on`: it has ended, but has an intent that lets it go on.
+
+    `others`: the first runs with its key of `concurrency`.
+    """
     if run.state == RunState.ACCEPTED:
-        return _accepted(run, now)
+        return _blocked(run, others) if run.blocked else _accepted(run, now)
     if run.reopens:
         return f"It is about to go on. It is large: those of its {run.tasks:,} tasks that run again are being opened."
     if goes_on:
@@ -85,6 +101,12 @@ def why_run(run: RunRow, open_tasks: int, now: datetime, *, goes_on: bool = Fals
         return f"It is paused since {since(run.paused_at, now)}; `warrener resume {run.id}` lets it go on."
     one = open_tasks == 1
     return f"It waits for {open_tasks} task{'' if one else 's'} that {'is' if one else 'are'} not finished."
+
+
+def _blocked(run: RunRow, others: Sequence[RunRow]) -> str:
+    ahead = sum(bool(one.blocked) and (one.accepted_at, one.id) < (run.accepted_at, run.id) for one in others)
+    going = [one for one in others if one.blocked is False]
+    return f"It waits for its turn: {fullness(run, going)}. Its place in the queue is {ahead + 1:,}."
 
 
 def _accepted(run: RunRow, now: datetime) -> str:
@@ -107,8 +129,14 @@ _ENDS: dict[str, str] = {
 # ── ready ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _ready(  # noqa: PLR0917 - those of `why`
-    task: TaskRow, run: RunRow, upstream: Sequence[TaskRow], workers: Sequence[WorkerView], now: datetime, deaths: int
+def _ready(  # noqa: PLR0911, PLR0917 - as `why`
+    task: TaskRow,
+    run: RunRow,
+    upstream: Sequence[TaskRow],
+    workers: Sequence[WorkerView],
+    now: datetime,
+    deaths: int,
+    placement: str | None,
 ) -> str:
     able = [worker for worker in workers if _serves(worker, task.lane)]
     alive = [worker for worker in able if worker.state == "up"]
@@ -131,6 +159,8 @@ def _ready(  # noqa: PLR0917 - those of `why`
             f"It is ready{_since_ready(task, now)}, but workers died {deaths} times while they did it, and a host gets"
             f" one such task at a time; {_turn(task)}."
         )
+    if placement is not None and task.weight <= max(worker.slots for worker in alive):
+        return f"It is ready{_since_ready(task, now)}{_grace(task, now)}; {placement}."
     return f"It is ready{_since_ready(task, now)}, but {_crowded(task, alive)}{_grace(task, now)}."
 
 
@@ -207,11 +237,6 @@ def _crowded(task: TaskRow, alive: Sequence[WorkerView]) -> str:
             f"it needs {task.weight} slots on one worker, and the largest, {largest.name}, has {largest.slots}:"
             f" start a worker with WARRENER_SLOTS={task.weight}, or `warrener up --slots {task.weight}`"
         )
-    if task.weight > max(1, free):
-        return (
-            f"it needs {task.weight} free slots at once on one worker, and at most {free} are free now; once it is the"
-            " first of its line, a worker is kept free for it"
-        )
     held_back = [worker for worker in alive if worker.note]
     if not free and held_back:
         names = listed([f"{worker.name} has {worker.note}" for worker in held_back])
@@ -285,14 +310,7 @@ def _grace(task: TaskRow, now: datetime) -> str:
 # ── in flight ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _ordered(task: TaskRow, workers: Sequence[WorkerView], now: datetime) -> str:
-    alone = next((worker for worker in workers if worker.name == task.worker and worker.state == "up"), None)
-    if alone is not None and alone.free < task.weight <= alone.slots:
-        many = "a free slot" if task.weight == 1 else f"{task.weight} free slots at once"
-        return (
-            f"It needs {many}; {alone.name} is being kept free for it since {since(task.ordered_at, now)}, and has"
-            f" {alone.free} free."
-        )
+def _ordered(task: TaskRow, now: datetime) -> str:
     to = f"to {task.worker} " if task.worker else ""
     anew = f"; if no worker starts it by {clock(task.due_at, now)}, it is ordered again" if task.due_at else ""
     return f"It was ordered {to}at {since(task.ordered_at, now)} and waits for a worker to start it{anew}."

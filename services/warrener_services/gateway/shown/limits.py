@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
+from typing import Any
 
-from warrener.client.views.fleet import LimitDetail, LimitTask, LimitView
+from warrener.client.views.fleet import HoldView, LimitDetail, LimitTask, LimitView
+from warrener.ids import TaskRef
 from warrener.lanes import limits_in
-from warrener.rules.limits import bound_of, uses_of
+from warrener.rules.limits import ATTEMPT, bound_of, entry_of, uses_of
+from warrener.rules.profiles import read_profile
 from warrener.states import State
 from warrener.store import Transaction
-from warrener.store.limits import Holder
+from warrener.store.limits import Holder, bounds_in, taken
 from warrener.store.tasks import TaskRow
 
 _FIRST = 20
@@ -21,18 +24,19 @@ def limit_views(tx: Transaction) -> list[LimitView]:
     """Read every limit that was set or is named by a task, by name."""
     rows = {limit.name: limit for limit in tx.limits.all()}
     bounds = {name: limit.most for name, limit in rows.items()}
-    used: Counter[str] = Counter()
+    standing = tx.limits.standing()
+    used = taken((one for one in standing if one.in_flight), tx.limits.kept())
+    for hold in tx.limits.holds():
+        used[hold.name] += hold.weight
     waiting: Counter[str] = Counter()
-    for one in tx.limits.standing():
-        for name, weight in uses_of(limits_in(one.line)):
-            if one.in_flight:
-                used[name] += weight * one.tasks
-            else:
-                waiting[name] += one.tasks
+    for one in standing:
+        waiting.update({use.name: one.tasks for use in uses_of(limits_in(one.line)) if not one.in_flight})
     found = []
     for name in sorted(rows.keys() | used.keys() | waiting.keys()):
         row = rows.get(name)
-        about = {} if row is None else {"by": row.by, "reason": row.reason, "at": row.at}
+        about: dict[str, Any] = {} if row is None else {"by": row.by, "reason": row.reason, "at": row.at}
+        if (its := entry_of(name, rows)) is not None and its.rate is not None:
+            about |= {"rate": str(its.rate), "burst": its.rate.burst}
         found.append(LimitView(name=name, most=bound_of(name, bounds), used=used[name], waiting=waiting[name], **about))
     return found
 
@@ -46,27 +50,51 @@ def limits_of(tx: Transaction, tasks: Iterable[TaskRow]) -> dict[str, LimitView]
 
 def limit_detail(tx: Transaction, view: LimitView) -> LimitDetail:
     """Add the tasks that have a limit, and the first ones that wait for it."""
-    lines = {
-        one.line for one in tx.limits.standing() if view.name in {use.name for use in uses_of(limits_in(one.line))}
+    uses = {
+        one.line: use for one in tx.limits.standing() for use in uses_of(limits_in(one.line)) if use.name == view.name
     }
+    kept = [one for one in tx.limits.kept() if one.name == view.name][:_FIRST]
+    names = {ref: row.name for ref, row in tx.tasks.load([TaskRef(one.run, one.n) for one in kept]).items()}
+    holders = [Holder(one.run, names.get(TaskRef(one.run, one.n), ""), one.at) for one in kept]
+    holders += tx.limits.tasks([line for line, use in uses.items() if use.keep == ATTEMPT], _FIRST, in_flight=True)
     return LimitDetail(
         **dict(view),
-        held_by=[_task(one) for one in tx.limits.tasks(lines, _FIRST, in_flight=True)],
-        next=[_task(one) for one in tx.limits.tasks(lines, _FIRST, in_flight=False)],
+        held_by=[_task(one) for one in holders],
+        holds=hold_views(tx, view.name),
+        next=[_task(one) for one in tx.limits.tasks(uses, _FIRST, in_flight=False)],
     )
 
 
-def full(views: Mapping[str, LimitView], limits: str) -> str | None:
+def hold_views(tx: Transaction, name: str) -> list[HoldView]:
+    """Read the holds of a limit. One is granted once the schedulers have given back so much of their portions."""
+    free = bound_of(name, bounds_in(tx.limits)) or 0
+    free -= sum(one.size for one in tx.limits.portions([name]).get(name, {}).values())
+    return [
+        HoldView(**one._asdict(), granted=(free := free - one.weight) >= 0)
+        for one in tx.limits.holds()
+        if one.name == name
+    ]
+
+
+def rated(views: Mapping[str, LimitView], task: TaskRow) -> str:
+    """Name the rates of a task in further sentences."""
+    known = (views[use.name] for use in uses_of(task.limits) if use.name in views)
+    return "".join(f" Its limit {one.name} lets tasks start at a rate of {one.rate}." for one in known if one.rate)
+
+
+def full(views: Mapping[str, LimitView], task: TaskRow) -> str | None:
     """Say which limit of a task has no room, and why; None if all have."""
-    for name, weight in uses_of(limits):
+    for name, weight, keep in uses_of(task.limits):
+        if keep != ATTEMPT and keep[0] in read_profile(task.profile).marks:
+            continue  # it has this one already
         view = views.get(name)
         if view is None or view.most is None:
             return f"there is no limit {name} any more: `warrener limits set {name} 5`"
         if weight > view.most:
             return f"it takes {weight} of its limit {name}, which is {view.most}: `warrener limits set {name} {weight}`"
         if view.used + weight > view.most:
-            taken = f"{view.used} of {view.most} of its limit {name} are taken"
-            return f"{taken}: `warrener limits show {name}` names who has them"
+            says = f"{view.used} of {view.most} of its limit {name} are taken"
+            return f"{says}: `warrener limits show {name}` names who has them"
     return None
 
 

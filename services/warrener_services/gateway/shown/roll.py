@@ -8,14 +8,19 @@ from datetime import datetime, timedelta
 from typing import NamedTuple
 
 from warrener.client.views.fleet import MemberView, TagView, WorkerView
-from warrener.messages.heartbeats import HEARD_FOR, Attributes, Heartbeat
-from warrener.messages.hints import Members, MemberSeen
+from warrener.ids import WorkerName
+from warrener.lanes import Lane, of_kind
+from warrener.messages.heartbeats import HEARD_FOR, Attributes, Heartbeat, resources_of
+from warrener.messages.hints import DEMAND_BELIEVED_S, Demand, Members, MemberSeen
 from warrener.rules.fleet import tags
+from warrener.rules.placing.costs import Place, delay_ms
+from warrener.workflows.matching import attributes_of
 
 FORGOTTEN_AFTER = timedelta(hours=1)
 FAILED_FORGOTTEN_AFTER = timedelta(hours=24)
 ASK_AGAIN_AFTER = timedelta(seconds=30)
 _LONGEST_CALL = 500
+_MOST_SCHEDULERS = 32
 _LATE = 100
 """How far a heartbeat may be behind the last one of the same life: it came late, and has no news."""
 
@@ -46,6 +51,7 @@ class Roll:
         self._attributes: dict[str, Attributes] = {}
         self._asked_at: dict[str, datetime] = {}
         self._members: dict[str, _Member] = {}
+        self._demands: dict[str, tuple[datetime, Demand]] = {}
 
     def hear(self, beat: Heartbeat, now: datetime) -> None:
         self._forget(now)
@@ -76,6 +82,31 @@ class Roll:
             self._members = {name: member for name, member in self._members.items() if name in named}
         while len(self._members) > self._most():
             del self._members[next(iter(self._members))]
+
+    def hear_demand(self, message: Demand, now: datetime) -> None:
+        """Take in the word of a scheduler on its reservations, and on the speeds of hosts."""
+        self._demands.pop(message.scheduler, None)
+        self._demands[message.scheduler] = now, message
+        if len(self._demands) > _MOST_SCHEDULERS:
+            del self._demands[next(iter(self._demands))]
+
+    def demands(self, now: datetime) -> list[tuple[datetime, Demand]]:
+        """Return the last words of the schedulers, with their times."""
+        return [one for one in list(self._demands.values()) if (now - one[0]).total_seconds() < DEMAND_BELIEVED_S]
+
+    def places(self, lane: Lane, now: datetime) -> list[Place]:
+        """Return the known workers of a lane as places without any task, also those that are away."""
+        found = []
+        for beat, _, _ in list(self._heard.values()):  # a thread of the store may ask
+            if lane in of_kind(beat.task_kind, beat.apps):
+                has, speed = self._attributes.get(beat.worker), self._speed(beat.worker, now)
+                whole = resources_of(has, is_elsewhere=beat.outlives)._replace(slots=beat.slots)
+                about = attributes_of(beat, has, speed), delay_ms(beat.load), frozenset(beat.dedicated), beat.cached
+                found.append(Place(beat.worker, whole, whole, beat.site, *about, speed))
+        return found
+
+    def _speed(self, worker: WorkerName, now: datetime) -> float:
+        return next((one.speeds[worker] for _, one in self.demands(now) if worker in one.speeds), 1.0)
 
     def to_describe(self, now: datetime) -> Sequence[str]:
         """Return the workers whose attributes are unknown or outdated; each of them only once in a while."""
@@ -169,6 +200,8 @@ class Roll:
             digest=beat.digest,
             attributes=self._attributes.get(beat.worker),
             beside=beat.beside,
+            dedicated=beat.dedicated,
+            speed=self._speed(beat.worker, now),
         )
 
 

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import asdict
 from datetime import datetime
 
 from warrener.client.views.fleet import DrainView, WorkerView
 from warrener.kinds import Kind
-from warrener.lanes import of_kind, targets_of
+from warrener.lanes import of_kind
 from warrener.rules.fleet.penalties import QUARANTINE_FROM, Penalty, slots_left
 from warrener.store import Transaction
-from warrener.store.restraints import Drain
+from warrener.store.restraints import Drain, names_of_worker
+from warrener_services.gateway.shown.wording import clock
 
 PAUSED = "its target was paused"
-_DRAINED = {"worker": "drained", "host": "its host was drained", "target": PAUSED}
+PLANNED = "a drain from"
+_DRAINED = {"worker": "drained", "host": "its host was drained", "target": PAUSED, "site": "its site was paused"}
 
 
 def standing(workers: Sequence[WorkerView], tx: Transaction, now: datetime) -> list[WorkerView]:
@@ -25,25 +28,36 @@ def standing(workers: Sequence[WorkerView], tx: Transaction, now: datetime) -> l
 
 def drain_view(drain: Drain) -> DrainView:
     """Show a drain."""
-    return DrainView(what=drain.what, name=drain.name, by=drain.by, reason=drain.reason, at=drain.at)
+    return DrainView(**asdict(drain))
+
+
+def open_drains(tx: Transaction, now: datetime) -> list[Drain]:
+    """Read the drains and pauses that hold, or are still to come."""
+    return [one for one in tx.restraints.drains() if one.holds(now) or one.is_planned(now)]
+
+
+def names_of(worker: WorkerView) -> list[tuple[str, str]]:
+    """Return the names by which a worker can be drained."""
+    return names_of_worker(worker.name, worker.host, worker.site, of_kind(Kind(worker.kind), worker.apps))
 
 
 def _judged(
     worker: WorkerView, drains: Mapping[tuple[str, str], Drain], penalties: Mapping[str, Penalty], now: datetime
 ) -> WorkerView:
-    drain = drains.get(("worker", worker.name)) or drains.get(("host", worker.host))
-    if drain is None and worker.kind == Kind.JOB:
-        targets = targets_of(of_kind(Kind.JOB, worker.apps))
-        drain = next((drains[one] for name in targets if (one := ("target", name)) in drains), None)
+    its = [drains[one] for one in names_of(worker) if one in drains]
+    drain = next((one for one in its if one.holds(now)), None)
     if drain is not None:
         ended = worker.limit == 0 and not worker.attempts
         state = ("drained" if ended else "draining") if worker.state in ("up", "draining") else worker.state
         whole = _DRAINED[drain.what]
         why = f": {drain.reason}" if drain.reason else ""
-        return worker.model_copy(update={"state": state, "note": f"{whole} by {drain.by}{why}"})
+        return worker.model_copy(update={"state": state, "note": f"{whole} by {drain.by}{_until(drain, now)}{why}"})
     penalty = penalties.get(worker.host)
     if penalty is not None and worker.state == "up":
         return _penalised(worker, penalty, now)
+    for one in its:
+        if one.begins_at is not None and one.is_planned(now):
+            return worker.model_copy(update={"note": f"{PLANNED} {clock(one.begins_at, now)}{_until(one, now)}"})
     if worker.withheld:
         kept = "1 slot" if worker.withheld == 1 else f"{worker.withheld} slots"
         return worker.model_copy(update={"note": f"{kept} kept empty for the load of its host (WARRENER_HONOUR_LOAD)"})
@@ -61,3 +75,7 @@ def _penalised(worker: WorkerView, penalty: Penalty, now: datetime) -> WorkerVie
         return worker.model_copy(update={"state": state, "note": f"{how}: {penalty.reason}"})
     what = "one task at a time, as a test" if penalty.strikes >= QUARANTINE_FROM else f"{left} of {worker.slots} slots"
     return worker.model_copy(update={"note": f"{what}, after trouble: {penalty.reason}"})
+
+
+def _until(drain: Drain, now: datetime) -> str:
+    return "" if drain.ends_at is None else f" until {clock(drain.ends_at, now)}"

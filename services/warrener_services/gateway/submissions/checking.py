@@ -8,7 +8,9 @@ import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from itertools import islice
 from random import SystemRandom
+from typing import NamedTuple
 
 from pydantic import ValidationError
 
@@ -16,20 +18,34 @@ from warrener.client.views.runs import RunAsked, Submission
 from warrener.errors import InvalidWorkflow
 from warrener.ids import new_token
 from warrener.messages.submissions import RunRequest
+from warrener.rules.limits import Use
+from warrener.rules.placing.amounts import need_of
 from warrener.store.intents import Wish
 from warrener.store.runs import DefinitionRow, Mark, RunRow, marks_of
 from warrener.values.json_text import compact
 from warrener.values.problems import ENOUGH, sentences
 from warrener.workflows.definition import Definition
 from warrener.workflows.mending.rescue import Rescued, rescued, still_done
-from warrener.workflows.planning import Plan
+from warrener.workflows.planning import Plan, TaskPlan
 from warrener.workflows.reading.yaml import read_workflow
-from warrener.workflows.submission import Planner, definition_row, make_run
+from warrener.workflows.scheduling_file.classes import classed
+from warrener.workflows.scheduling_file.scheduling import USUAL, Scheduling
+from warrener.workflows.submission import Planner, definition_row
 from warrener.workflows.targets_file.described import NOTHING, Described
 from warrener.workflows.targets_file.fitting import fitted, wrong_within
 from warrener_services.gateway.door.unreadable import NoJson, UnreadableRequest
 
 _rng = SystemRandom()
+
+
+_MOST_CHOOSY = 20
+
+
+class AdminFiles(NamedTuple):
+    """The targets file and the scheduling file."""
+
+    described: Described = NOTHING
+    scheduling: Scheduling = USUAL
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,17 +57,20 @@ class Checked:
     marks: Sequence[Mark] = ()
     wishes: Sequence[Wish] = ()
     """The wishes of the submission for its runs, such as a pause."""
-    limits: frozenset[str] = frozenset()
+    limits: frozenset[Use] = frozenset()
     """The limits that its tasks name."""
     misfits: Sequence[str] = ()
-    """Why new runs are refused: their targets do not take them. Runs that are there already were planned before."""
+    """Why new runs are refused: their targets or classes do not take them. Those that are there were planned before."""
+    choosy: Sequence[TaskPlan] = ()
+    """Some different tasks of its first run that not every worker can do."""
+    strict: bool = False
 
 
 Refusal = tuple[type[InvalidWorkflow | UnreadableRequest], Sequence[str]]
 """The parts of an error, because such errors do not travel between processes."""
 
 
-def check(body: bytes, now: datetime, shards: int, project: str, described: Described = NOTHING) -> Checked:
+def check(body: bytes, now: datetime, shards: int, project: str, files: AdminFiles) -> Checked:
     """Check a submission to a project; raises InvalidWorkflow with every problem, and Unreadable."""
     if not body:
         raise NoJson(["the body is missing; send JSON"])
@@ -66,15 +85,18 @@ def check(body: bytes, now: datetime, shards: int, project: str, described: Desc
     marks: list[Mark] = []
     wishes: list[Wish] = []
     problems: list[str] = []
-    misfits = sentences(wrong_within(definition, described))
+    misfits = sentences(wrong_within(definition, files.described))
+    choosy: list[TaskPlan] = []
     for n, one in enumerate(wanted):
         request = RunRequest.model_construct(  # with every field: it would take long to find a default
             key=one.key or new_token(_rng), params=one.params, priority=one.priority, logical_time=one.logical_time,
-            tags=one.tags, note=one.note,
+            tags=one.tags, note=one.note, task_class=one.task_class,
         )  # fmt: skip
-        row = make_run(asked.owner, definition, request, now=now, shards=shards, rng=_rng, project=project)
         place = "" if asked.runs is None else f"runs[{n}]: "
         try:
+            row = planner.run(asked.owner, request, now=now, shards=shards, rng=_rng, project=one.project or project)
+            rows.append(row)
+            marks += marks_of(row.id, one.tags, one.note)
             if one.rescue is None:
                 plan = planner.plan(row, one.params)
             else:
@@ -83,16 +105,15 @@ def check(body: bytes, now: datetime, shards: int, project: str, described: Desc
                 row.paused_at = now  # nothing begins before it is known what is done
                 wishes.append(Wish(row.id, "rescue", now, None, compact({"done": done})))
             if len(misfits) <= ENOUGH:
-                misfits += [place + misfit for misfit in _misfits(plan, described)]
+                misfits += [place + misfit for misfit in _misfits(plan, files, None if n else choosy)]
         except InvalidWorkflow as error:
             problems += [place + problem for problem in error.problems]
             if len(problems) > ENOUGH:
                 break
-        rows.append(row)
-        marks += marks_of(row.id, one.tags, one.note)
     if problems:
         raise InvalidWorkflow(problems + misfits)
-    return Checked(definition_row(definition, now), rows, marks, wishes, definition.limits, misfits)
+    strict = any(one.strict for one in wanted)
+    return Checked(definition_row(definition, now), rows, marks, wishes, definition.limits, misfits, choosy, strict)
 
 
 def _rescued(definition: Definition, planner: Planner, row: RunRow, asked: RunAsked, *, alone: bool) -> Rescued:
@@ -104,11 +125,16 @@ def _rescued(definition: Definition, planner: Planner, row: RunRow, asked: RunAs
     return Rescued(definition, plan, still_done(plan, asked.rescue))
 
 
-def _misfits(plan: Plan, described: Described) -> Sequence[str]:
+def _misfits(plan: Plan, files: AdminFiles, choosy: list[TaskPlan] | None) -> Sequence[str]:
+    """Return why the files of admins refuse a plan; `choosy` gets some of its tasks."""
     try:
-        fitted(plan, described)
+        tasks = fitted(classed(plan, files.scheduling), files.described).tasks
     except InvalidWorkflow as error:
         return error.problems
+    if choosy is not None:
+        some = (one for one in reversed(tasks) if one.policy.requires or one.weight > 1 or "resources" in one.section)
+        different = {(one.lane, one.policy.requires, need_of(one.weight, one.section)): one for one in some}
+        choosy += islice(reversed(different.values()), _MOST_CHOOSY)
     return ()
 
 
@@ -131,8 +157,8 @@ def main() -> None:
     moment, shards, project = sys.argv[1:]
     found: Checked | Refusal
     try:
-        body, described = pickle.load(sys.stdin.buffer)  # noqa: S301 - the gateway has written it
-        found = check(body, datetime.fromisoformat(moment), int(shards), project, described)
+        body, files = pickle.load(sys.stdin.buffer)  # noqa: S301 - the gateway has written it
+        found = check(body, datetime.fromisoformat(moment), int(shards), project, files)
     except (InvalidWorkflow, UnreadableRequest) as error:
         found = type(error), error.problems
     pickle.dump(found, sys.stdout.buffer)

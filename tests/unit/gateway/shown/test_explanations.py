@@ -142,7 +142,6 @@ def test_a_turn_says_by_what_it_comes(fields: Any, turn: str) -> None:
     ("weight", "free", "sentence"),
     [
         (8, 4, "it needs 8 slots on one worker, and the largest, job-a, has 4"),
-        (3, 2, "it needs 3 free slots at once on one worker, and at most 2 are free now"),
         (1, 2, "others of kind job go before it"),
     ],
 )
@@ -268,16 +267,6 @@ def test_a_task_that_waits_for_a_loaded_host_is_told_so() -> None:
     row = task(state=State.READY, ready_at=NOW)
     loaded = worker(withheld=4, note="4 slots kept empty for the load of its host")
     assert "(job-a has 4 slots kept empty for the load of its host)" in said(row, workers=[loaded])
-
-
-def test_a_heavy_task_says_that_it_needs_its_slots_at_once_and_which_worker_is_kept_free_for_it() -> None:
-    ready = said(task(state=State.READY, weight=4, priority=9), workers=[worker(free=1)])
-    assert "it needs 4 free slots at once on one worker, and at most 1 are free now" in ready
-    since = NOW - timedelta(seconds=8)
-    ordered = task(state=State.ORDERED, weight=4, worker=WorkerName("job-a"), ordered_at=since)
-    assert said(ordered, workers=[worker(free=1)]) == (
-        "It needs 4 free slots at once; job-a is being kept free for it since 11:59:52 UTC (8 s ago), and has 1 free."
-    )
 
 
 @pytest.mark.parametrize("gone", [{"heard_at": NOW - timedelta(seconds=16)}, {"state": "gone"}])

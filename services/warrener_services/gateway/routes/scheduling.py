@@ -1,0 +1,95 @@
+"""The scheduling file, and plans: how a run would go by it."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+
+from fastapi import APIRouter
+
+from warrener.client.views import LIMIT
+from warrener.client.views.fleet import FileAsked, FileView
+from warrener.client.views.runs import Submission
+from warrener.client.views.scheduling import PlanView, SchedulingView
+from warrener.errors import Conflict, InvalidWorkflow
+from warrener.rules.limits import QUOTA, unfit
+from warrener.store import Transaction
+from warrener.store.admin_files import FileVersion
+from warrener.store.limits import LimitRow, bounds_in
+from warrener.workflows.definition import Definition
+from warrener.workflows.scheduling_file.classes import classed
+from warrener.workflows.scheduling_file.scheduling import read_scheduling
+from warrener.workflows.submission import facts_of
+from warrener.workflows.targets_file.fitting import fitted
+from warrener.workflows.templates.cost import reading_s
+from warrener_services.gateway.accepting import checked, misfits_of, unmatched
+from warrener_services.gateway.admin_files import add_version, fields_of
+from warrener_services.gateway.gateway import HEEDED_WITHIN_S
+from warrener_services.gateway.routes.given import TheCaller, TheGateway
+from warrener_services.gateway.shown.found import shown
+from warrener_services.gateway.shown.outlook import share_views
+from warrener_services.gateway.shown.plans import plan_view
+from warrener_services.gateway.shown.worker_states import drain_view, open_drains
+
+router = APIRouter(tags=["deployment"])
+
+_LONGEST_PLANNED = 2 * 1024 * 1024
+
+
+@router.get("/scheduling", summary="Return the scheduling file")
+async def scheduling(gateway: TheGateway) -> SchedulingView:
+    """Return the file that holds now, the largest shares, and all that is paused or drained."""
+    now, file = gateway.clock.now(), (await gateway.files()).scheduling
+
+    def look(tx: Transaction) -> SchedulingView:
+        shares, paused = share_views(tx, file, now)[:LIMIT], shown(open_drains(tx, now), drain_view)
+        return SchedulingView(**fields_of(tx.scheduling.newest()), shares=shares, paused=paused)
+
+    return await gateway.read(look)
+
+
+@router.put("/scheduling", summary="Let another scheduling file hold")
+async def apply_scheduling(asked: FileAsked, gateway: TheGateway) -> FileView:
+    """Answer once the file is committed, and schedulers have had the time to read it.
+
+    Classes and rules hold for runs that are planned from then on; shares, reserves and the floor for all.
+    """
+    bounds, now = (file := read_scheduling(asked.file)).quota_bounds, gateway.clock.now()
+
+    def write(tx: Transaction) -> FileVersion:
+        known = bounds_in(tx.limits)
+        problems = [
+            f"classes.{name}.limits: {says}" for name, its in file.classes.items() for says in unfit(its.limits, known)
+        ]
+        if problems:
+            raise InvalidWorkflow(problems)
+        for name in (name for name in known if name.startswith(QUOTA) and name not in bounds):
+            tx.limits.remove(name)
+        for name in (name for name in bounds if known.get(name) != bounds[name]):
+            tx.limits.set(LimitRow(name, bounds[name], asked.by, "max_running of the scheduling file", now))
+        return add_version(tx.scheduling, "scheduling", asked, now)
+
+    found = await gateway.write(write)
+    gateway.heed_files()
+    await asyncio.sleep(HEEDED_WITHIN_S)
+    return FileView(**fields_of(found))
+
+
+@router.post("/plans", tags=["runs"], summary="Tell how a run would go")
+async def plan(asked: Submission, caller: TheCaller, gateway: TheGateway) -> PlanView:
+    """Check a submission like `POST /runs`, and tell of its first run. Nothing is written."""
+    found = await checked(gateway, caller, asked.model_dump_json(exclude_unset=True).encode())
+    if misfits := await misfits_of(gateway, found):
+        raise InvalidWorkflow(misfits)
+    text, run, files = found.definition.definition, found.rows[0], await gateway.files()
+    if len(text) > _LONGEST_PLANNED or reading_s(text) > 1:
+        raise Conflict("it would be accepted, but it is too large to be planned ahead")
+    definition = await asyncio.to_thread(Definition.accepted, text)
+    planned = await asyncio.to_thread(
+        lambda: fitted(
+            classed(definition.plan(json.loads(run.params), run=facts_of(run)), files.scheduling), files.described
+        )
+    )
+    look = await gateway.outlook()
+    warnings = unmatched(gateway, found)
+    return await gateway.read(lambda tx: plan_view(look(tx), definition, planned, run, warnings))

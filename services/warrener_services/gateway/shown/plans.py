@@ -1,0 +1,125 @@
+"""The plan of a run: its workers and costs, its times if nothing else ran, and what bounds it."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from datetime import timedelta
+from functools import cache
+from operator import itemgetter
+from typing import Any
+
+from warrener.client.views.scheduling import PlannedTask, PlanView
+from warrener.kinds import WITHOUT_WORKERS, Kind
+from warrener.lanes import Lane, lane_in, limits_in
+from warrener.rules.behind import successors_of
+from warrener.rules.limits import RUN, bound_of, entry_of, uses_of
+from warrener.rules.placing.cached import cache_keys
+from warrener.rules.upward_rank import upward_ranks
+from warrener.store.limits import bounds_in
+from warrener.store.runs import RunRow
+from warrener.workflows.definition import Definition
+from warrener.workflows.matching import planned_candidate
+from warrener.workflows.planning import Plan, TaskPlan
+from warrener.workflows.scheduling_file.door import fullness
+from warrener_services.gateway.shown.outlook import Outlook
+from warrener_services.gateway.shown.wording import listed, span
+
+_SHOWN = 200
+_MOST_ATTEMPTS = 10**9
+
+
+def plan_view(outlook: Outlook, definition: Definition, plan: Plan, run: RunRow, warnings: Sequence[str]) -> PlanView:
+    """Show how a run would go."""
+    lengths_s = [_length_s(task, outlook.means_s(plan.name)) for task in plan.tasks]
+    # The longest path from the beginning is the upward rank of the reversed graph.
+    ends_s = upward_ranks(successors_of([task.needs for task in plan.tasks]), lengths_s)
+    within: Callable[[str], int] = cache(
+        lambda name: max(_attempts(task, within) for task in definition.children[name].written)
+    )
+    tasks = [
+        PlannedTask(
+            name=task.name, task_class=task.policy.task_class, priority=task.priority, limits=limits_in(task.lane),
+            start_s=_known(max([ends_s[n] for n in task.needs], default=0.0)), end_s=_known(ends_s[task.n]),
+            attempts=_attempts(task, within), **_placed(outlook, task, run, lengths_s[task.n]),
+        )
+        for task in plan.tasks[:_SHOWN]
+    ]  # fmt: skip
+    if unknown := [task.name for task in plan.tasks if lengths_s[task.n] == math.inf]:
+        bound = f"Its time is unknown: there is neither `expect` nor a history for {listed(unknown)}."
+    else:
+        seconds, reason = max(
+            [(max(ends_s), "its longest path"), *_bounds(outlook, plan, lengths_s)], key=itemgetter(0)
+        )
+        bound = f"It takes at least {span(timedelta(seconds=min(seconds, 1e12)))}, because of {reason}."
+    told = list(dict.fromkeys((*warnings, *_warnings(outlook, plan, run))))[:_SHOWN]
+    return PlanView(workflow=plan.name, tasks=tasks, left_out=len(plan.tasks) - len(tasks), bound=bound, warnings=told)
+
+
+def _length_s(task: TaskPlan, means_s: Mapping[str, float]) -> float:
+    if task.policy.expect_s is not None:
+        return task.policy.expect_s
+    return 0.0 if task.kind is Kind.SWITCH else means_s.get(task.name, math.inf)
+
+
+def _known(seconds: float) -> float | None:
+    return seconds if math.isfinite(seconds) else None
+
+
+def _attempts(task: TaskPlan, within: Callable[[str], int]) -> int:
+    """Return the most tries of a task; those within the workflow that it runs multiply."""
+    inner = within(task.section.get("template", task.section)["name"]) if task.kind is Kind.WORKFLOW else 1
+    return min((task.policy.retry.count + 1) * inner, _MOST_ATTEMPTS)
+
+
+def _placed(outlook: Outlook, task: TaskPlan, run: RunRow, length_s: float) -> dict[str, Any]:
+    if task.kind in WITHOUT_WORKERS:
+        return {}
+    lane, one = lane_in(task.lane), planned_candidate(task, run)
+    keys = () if task.templated else cache_keys(task.kind, task.section)
+    inputs = {key: place.cached[key] for key in keys for place in outlook.places(lane) if key in place.cached}
+    best, terms = outlook.best(lane, one._replace(inputs=tuple(inputs.items()), length_s=_known(length_s) or 0.0))
+    return {
+        "workers": outlook.counted(lane, one),
+        "best": best,
+        "cost_s": {name: ms / 1000 for name, ms in terms.items()},
+    }
+
+
+def _bounds(outlook: Outlook, plan: Plan, lengths_s: Sequence[float]) -> Iterator[tuple[float, str]]:
+    """Yield the least times of a run by the slots of each lane, and by each limit and rate."""
+    work, taken, starts = defaultdict[Lane, float](float), defaultdict[str, float](float), Counter[str]()
+    for task in plan.tasks:
+        items = task.section.get("for_each", {}).get("size", 1)
+        work[lane_in(task.lane)] += items * task.weight * lengths_s[task.n]
+        for name, weight, keep in uses_of(limits_in(task.lane)):
+            taken[name] += items * weight * lengths_s[task.n] * (keep != RUN)
+            starts[name] += items
+    for lane, slot_s in work.items():
+        if slots := sum(one.whole.slots for one in outlook.places(lane) if outlook.by_name[one.worker].state == "up"):
+            yield slot_s / slots, f"the {slots:,} slot{'s' * (slots > 1)} of {lane}"
+    rows = {row.name: row for row in outlook.tx.limits.all()}
+    for name, seconds in taken.items():
+        if (row := entry_of(name, rows)) is not None and row.most:
+            yield seconds / row.most, f"the limit {name}, which is {row.most:,}"
+        if row is not None and row.rate is not None:
+            yield (starts[name] - row.rate.burst) * row.rate.per_s / row.rate.starts, f"the rate of {name}, {row.rate}"
+
+
+def _warnings(outlook: Outlook, plan: Plan, run: RunRow) -> Iterator[str]:
+    """Yield what may hold a run up beside its own work."""
+    bounds = bounds_in(outlook.tx.limits)
+    for line, kind, task_class in sorted({(task.lane, task.kind, task.policy.task_class) for task in plan.tasks}):
+        lane, limits = lane_in(line), [use.name for use in uses_of(limits_in(line))]
+        names = {"workflow": plan.name, "class": task_class, "kind": kind, "owner": run.owner, "project": run.project}
+        yield from filter(
+            None, [outlook.paused([*names.items(), *(("limit", one) for one in limits)]), outlook.share(lane, run)]
+        )
+        yield from (f"the limit {name} is 0" for name in limits if bound_of(name, bounds) == 0)
+        for name, reserve in outlook.file.reserves.get(lane, {}).items():
+            if reserve.strict:
+                yield f"no floor holds in the slots of {lane} that the class {name} has reserved strictly"
+    others = outlook.tx.runs.concurrent(run.concurrency, run.most_runs or 1) if run.concurrency else ()
+    if len(others) >= (run.most_runs or 1):
+        yield f"{fullness(run, others)} (when_full: {run.when_full})"
