@@ -26,7 +26,7 @@ from .transfer import transfer
 
 SITE = "site"
 TASKS = {"waiting": 100_000, "large": 100_000, "facebook": 10_000, "submit": 3_000, "jobs": 1_000, SITE: 10_000}
-SECONDS = {"facebook": 60.0, "ramp": 30.0}
+SECONDS = {"facebook": 60.0, "ramp": 30.0, "steady": 60.0}
 
 MAKESPAN = "makespan"
 _MAKESPAN = "Replays of executions in WfFormat, against list scheduling without overhead; a line for each FILE."
@@ -57,6 +57,7 @@ def main() -> int:
         asyncio.Runner(loop_factory=loop_factory()) as runner,  # the loop that the programs run on
     ):
         special = {MAKESPAN: _makespans, SITE: _site, SOAK: _soak, transfer.__name__: _transfer, "overlap": _overlap}
+        special |= _OF_RULES
         runner.run(special.get(options.name, _measure)(options, Path(folder)))
     return 0
 
@@ -87,6 +88,32 @@ async def _makespans(options: argparse.Namespace, folder: Path) -> None:
         await makespans(running, replays, lambda figures: _tell(options, figures))
 
 
+async def _place(options: argparse.Namespace, _: Path) -> None:
+    """50,000 tasks of 500 classes on 10,000 workers: matching, greedy and the flows; the median of five seeds."""
+    from trials.bench.placing import place
+
+    _tell(options, place(options.tasks or 50_000))
+
+
+async def _decide(options: argparse.Namespace, folder: Path) -> None:
+    """Microseconds of CPU time for ordering a plain task, and one with requirements: 2,000 on 200 workers."""
+    from trials.bench.deciding import decide
+
+    _tell(options, await decide(folder))
+
+
+async def _locality(options: argparse.Namespace, _: Path) -> None:
+    """Makespans of executions with their files at 4 sites, simulated, beside HEFT and greedy; a line for each FILE."""
+    from trials.bench.locality import locality
+
+    for file in options.files:
+        _tell(options, locality(Path(file)))
+
+
+_OF_RULES: Mapping[str, Any] = {"place": _place, "decide": _decide, "locality": _locality}
+"""They import their modules late, so that the other measures run on commits without these rules."""
+
+
 async def _site(options: argparse.Namespace, folder: Path) -> None:
     async with asyncio.timeout(options.timeout):
         figures = await site(options.tasks or TASKS[SITE], folder, by_ssh=options.ssh)
@@ -108,7 +135,8 @@ async def _overlap(options: argparse.Namespace, folder: Path) -> None:
 
 
 def _options() -> argparse.Namespace:
-    documented = {**MEASURES, **TIMED, **{measure.__name__: measure for measure in (submit, site, transfer, overlap)}}
+    others = submit, site, transfer, overlap
+    documented = {**MEASURES, **TIMED, **{measure.__name__: measure for measure in others}, **_OF_RULES}
     lines = [f"  {name:<12} {(measure.__doc__ or '').splitlines()[0]}" for name, measure in documented.items()]
     lines += [f"  {MAKESPAN:<12} {_MAKESPAN}", f"  {SOAK:<12} {_SOAK}"]
     parser = argparse.ArgumentParser(
@@ -119,7 +147,7 @@ def _options() -> argparse.Namespace:
     )
     names = [*documented, MAKESPAN, SOAK]
     parser.add_argument("name", choices=names, metavar="NAME", help=", ".join(names))
-    parser.add_argument("files", nargs="*", metavar="FILE", help="makespan: executions in WfFormat 1.5, one or more")
+    parser.add_argument("files", nargs="*", metavar="FILE", help="makespan, locality: executions in WfFormat 1.5")
     parser.add_argument(
         "--on", choices=("embedded", "fleet"), default="embedded",
         help="embedded: one process, SQLite, in-process broker; fleet: separate processes over a private RabbitMQ node"
@@ -158,8 +186,8 @@ def _options() -> argparse.Namespace:
 
 def _checked(parser: argparse.ArgumentParser) -> argparse.Namespace:
     options = parser.parse_args()
-    if (options.name == MAKESPAN) != bool(options.files):
-        parser.error("makespan takes one FILE or more, and nothing else does")
+    if (options.name in (MAKESPAN, "locality")) != bool(options.files):
+        parser.error("makespan and locality take one FILE or more, and nothing else does")
     if not options.minutes > 0 or not 0 < options.rate <= _MOST_A_SECOND:
         parser.error(f"--minutes is above 0, and --rate above 0 and at most {_MOST_A_SECOND}")
     if options.clients < 1 or (options.plain and options.by == "amqp"):

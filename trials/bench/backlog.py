@@ -30,7 +30,7 @@ _FRESH = {
 _COLUMNS = [column.name for column in tasks.c]
 
 
-async def fill(store: Store, url: str, model: RunId, batch: str, number: int) -> None:
+async def fill(store: Store, url: str, model: RunId, batch: str, number: int, *, all_ready: bool = False) -> None:
     """Add so many unfinished tasks, in runs like `model`; `batch` tells their keys from others'."""
     now, rng = datetime.now(UTC), Random()
     shards = (await store.migrate(shards=64)).shards
@@ -41,7 +41,8 @@ async def fill(store: Store, url: str, model: RunId, batch: str, number: int) ->
         for start in range(0, len(runs), _A_BATCH):
             some = runs[start : start + _A_BATCH]
             await store.transact(_adding(some))
-            ready, waiting = [run.id for run in some[::2]], [run.id for run in some[1::2]]
+            ids = [run.id for run in some]
+            ready, waiting = (ids, []) if all_ready else (ids[::2], ids[1::2])
             await connection.execute(_copies(_ready(now)), model, ready)
             await connection.execute(_copies(_waiting(now)), model, waiting)
             await connection.execute(_NEEDS, model, waiting)

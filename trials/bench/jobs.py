@@ -5,7 +5,11 @@ from __future__ import annotations
 import asyncio
 import os
 import time
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
+from trials.bench.percentiles import percentile
+from trials.bench.starts import Starts
 from trials.servers.process import descendants
 from warrener.ids import RunId
 from warrener.messages.submissions import RunRequest
@@ -15,6 +19,7 @@ from .processes import cpu_s, cpu_s_of_ended
 
 A_RUN = 50
 _SUBMITTING = 4
+_A_SECOND = 30
 
 
 async def jobs(place: Place, tasks: int) -> dict[str, float]:
@@ -59,3 +64,27 @@ def _cpu_s(place: Place) -> dict[str, float]:
         "programs": sum(map(cpu_s, programs)),
         "jobs": sum(map(cpu_s, started)) + sum(map(cpu_s_of_ended, [*parents, *started])),
     }
+
+
+async def steady(place: Place, tasks: int, seconds: float) -> dict[str, object]:
+    """Start delay of 30 real jobs a second, each of a second, for --seconds (60; all of it: 600)."""
+    del tasks
+    if place.fleet is not None:
+        place.fleet.start("job_submission")
+    with TemporaryDirectory(prefix="warrener-starts-") as folder:
+        starts = Starts(Path(folder) / "starts")
+        argv = ["sh", "-c", 'echo "$1" "$(date +%s%N)" >>"$0"; exec sleep 1', str(starts.path), "{{ params.ns }}"]
+        workflow = {"workflow": "steady", "params": {"ns": "0"}, "tasks": {"job": {"job": {"argv": argv}}}}
+        await place.run(workflow, "steady-first")
+        starts.new_s()
+        begun, asked = time.perf_counter(), []
+        for number in range(round(_A_SECOND * seconds)):
+            await asyncio.sleep(begun + number / _A_SECOND - time.perf_counter())
+            request = RunRequest(key=f"steady-{number}", params={"ns": str(time.time_ns())})
+            asked.append(asyncio.create_task(place.client.submit(workflow, [request])))
+        await place.ended({answer.run for (answer,) in await asyncio.gather(*asked) if answer.run})
+        delays_s = starts.new_s()
+    return {
+        "asked": len(asked), "started": len(delays_s), "start_p50_s": percentile(delays_s, 50),
+        "start_p99_s": percentile(delays_s, 99), "load": round(os.getloadavg()[0], 1),
+    }  # fmt: skip

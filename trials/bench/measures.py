@@ -8,12 +8,13 @@ from collections.abc import Awaitable, Callable, Mapping
 from statistics import quantiles
 from typing import Any
 
+from trials.bench.sharing import blocked, limited, owners
 from warrener.ids import RunId
 from warrener.messages.submissions import RunRequest
 
 from .facebook import facebook
 from .flood import flood
-from .jobs import jobs
+from .jobs import jobs, steady
 from .large import large
 from .places import Place, calls
 from .ramp import ramp
@@ -144,10 +145,10 @@ async def branches(place: Place, tasks: int) -> dict[str, float]:
 Measure = Callable[[Place, int], Awaitable[Mapping[str, object]]]
 MEASURES: dict[str, Measure] = {measure.__name__: measure for measure in (throughput, latency, chain, fan, schedulers)}
 MEASURES |= {"map": items, "branches": branches, "urgent": urgent, "waiting": waiting, "flood": flood, "large": large}
-MEASURES["jobs"] = jobs
+MEASURES |= {"jobs": jobs, "owners": owners, "limited": limited, "blocked": blocked}
 
 Timed = Callable[[Place, int, float], Awaitable[Mapping[str, object]]]
-TIMED: dict[str, Timed] = {"facebook": facebook, "ramp": ramp}
+TIMED: dict[str, Timed] = {"facebook": facebook, "ramp": ramp, "steady": steady}
 """The measures that take a time of one's choice."""
 
 

@@ -34,7 +34,7 @@ async def schedulers(place: Place, tasks: int) -> dict[str, float]:
     for number in range(2, MANY + 1):
         place.fleet.start(f"scheduler@{number}")
         place.pids.append(place.fleet.pid(f"scheduler@{number}"))
-    await _spread_over(place, MANY)
+    await spread_over(place, MANY)
     many = await _measured(place, tasks, "many")
     grown = {name: many[name] - one[name] for name in ("schedulers", "worker", "client")}
     most = max(grown, key=lambda name: grown[name])
@@ -48,10 +48,10 @@ async def schedulers(place: Place, tasks: int) -> dict[str, float]:
 
 async def _measured(place: Place, tasks: int, name: str) -> dict[str, float]:
     """Return CPU seconds per 1,000 tasks by who took them, tasks per second, and the latency of one call alone."""
-    await _flood(place, _WARM_UP, f"warm-{name}")  # what a process does for the first time takes longer
+    await flooded(place, _WARM_UP, f"warm-{name}")  # what a process does for the first time takes longer
     committed = await _commits(place)
     before, begun = _cpu_s(place), time.perf_counter()
-    number = await _flood(place, tasks, name)
+    number = await flooded(place, tasks, name)
     seconds = time.perf_counter() - begun
     took = {who: (spent - before[who]) / number * 1000 for who, spent in _cpu_s(place).items()}
     return {
@@ -63,14 +63,17 @@ async def _measured(place: Place, tasks: int, name: str) -> dict[str, float]:
     }
 
 
-async def _flood(place: Place, tasks: int, name: str) -> int:
-    """Submit runs of no-op calls and wait for all of them; return how many calls there were."""
-    workflow = calls("noop", A_RUN)
+async def flooded(place: Place, tasks: int, name: str, *, by_many: bool = False, **defaults: object) -> int:
+    """Submit runs of no-op calls and wait for all of them; return how many calls there were.
+
+    `by_many`: each run has an owner of its own.
+    """
+    workflow = calls("noop", A_RUN) | {"defaults": defaults}
     runs: set[RunId] = set()
 
     async def submit(keys: list[str]) -> None:
         for key in keys:
-            (answer,) = await place.client.submit(workflow, [RunRequest(key=key)])
+            (answer,) = await place.client.submit(workflow, [RunRequest(key=key)], key if by_many else "")
             assert answer.run is not None, answer.problems
             runs.add(answer.run)
 
@@ -112,7 +115,7 @@ def _cpu_s(place: Place) -> dict[str, float]:
     return {"schedulers": own, "worker": cpu_s(worker), "client": time.process_time()}
 
 
-async def _spread_over(place: Place, number: int) -> None:
+async def spread_over(place: Place, number: int) -> None:
     """Wait until so many schedulers own the shards evenly."""
 
     def even(rows: Sequence[ShardRow]) -> bool:

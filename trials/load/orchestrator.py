@@ -60,13 +60,15 @@ class Orchestrator:
         for subscription in self._subscriptions:
             await subscription.close()
 
-    async def submit(self, workflow: dict[str, Any], requests: Sequence[RunRequest]) -> list[Acceptance]:
+    async def submit(
+        self, workflow: dict[str, Any], requests: Sequence[RunRequest], owner: str = ""
+    ) -> list[Acceptance]:
         """Submit runs of a workflow; returns when they are committed, however long that takes.
 
         A full queue, or a broker that is blocked, makes it try again, more slowly each time. What the broker loses is
         sent again as well, so it need not write a submission to its disk.
         """
-        body = encode(Submit(owner=self._owner, workflow=workflow, runs=list(requests)))
+        body = encode(Submit(owner=owner or self._owner, workflow=workflow, runs=list(requests)))
         loop, reply_s, pause_s = asyncio.get_running_loop(), REPLY_S, _FIRST_PAUSE_S
         answers = [self._asked.setdefault(request.key, loop.create_future()) for request in requests]
         try:

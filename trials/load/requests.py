@@ -112,5 +112,9 @@ class Load:
     def _request(self, workflow: Definition, params: dict[str, Any]) -> Request:
         self._number += 1
         key, priority = f"{self._name}-{self._number:06d}", self._rng.choice((2, 4, 6, 9))
-        run = RunRequest(key=key, params={"n": self._number, **params}, priority=priority)
+        run = RunRequest(
+            key=key,
+            params={"n": self._number, **params},
+            priority=None if workflow["workflow"] == "classes" else priority,
+        )
         return Request(workflow, run, ("failed" if params.get("code") else "succeeded",))

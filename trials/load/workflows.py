@@ -78,6 +78,18 @@ def slurm(history: str) -> Definition:
 
 
 @cache
+def classes(history: str) -> Definition:
+    """Jobs of three classes that are placed: by a requirement, by their weight, and together with another."""
+    short = _job(history, _RESULT)
+    tasks = {
+        "urgent": {"class": "urgent", "grace": "1h", "requires": "slots >= 1", **short},
+        "batch": {"class": "batch", "weight": 2, "spread": {"by": "worker", "max": 1}, **short},
+        "last": {"needs": ["urgent", "batch"], "together": {"with": "urgent"}, **_last(history)},
+    }
+    return _defined("classes", tasks) | {"concurrency": {"key": "{{ run.owner }}-{{ params.n % 8 }}", "max": 2}}
+
+
+@cache
 def branches(history: str) -> Definition:
     """One of two ways, a failure that is made up for, and a job that follows both."""
     short = _job(history, _RESULT)

@@ -125,9 +125,10 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--seed", type=int, default=1, help="the same seed gives the same load")
     parser.add_argument("--timeout", type=float, default=300, help="seconds until what is open counts as lost")
     parser.add_argument(
-        "--shape", choices=("jobs", "whole", "branches", "maps", "slurm"), default="jobs",
+        "--shape", choices=("jobs", "whole", "branches", "maps", "classes", "slurm"), default="jobs",
         help="what a run is: two jobs (the default); with an environment and a staged file before them; branches with"
-        " a failure that is made up for; a job for each of eight items, and one that has all their results; or an"
+        " a failure that is made up for; a job for each of eight items, and one that has all their results; an"
+        " urgent, a heavy batch and a plain job, with requirements and a key of concurrency; or an"
         " experiment on a cluster that is started for it: environment, file staged in, job by Slurm on a host behind"
         " SSH, result staged out, while the worker there, its connection and Slurm's controller break down",
     )  # fmt: skip
