@@ -1271,6 +1271,33 @@ components:
           maxItems: 100
           title: Targets
           type: array
+        gpu_model:
+          default: ''
+          maxLength: 255
+          title: Gpu Model
+          type: string
+        gpu_memory_mib:
+          default: 0
+          maximum: 1099511627776
+          minimum: 0
+          title: Gpu Memory Mib
+          type: integer
+        disk_mib:
+          default: 0
+          maximum: 17592186044416
+          minimum: 0
+          title: Disk Mib
+          type: integer
+        warrener:
+          default: ''
+          maxLength: 50
+          title: Warrener
+          type: string
+        build:
+          default: ''
+          maxLength: 255
+          title: Build
+          type: string
       title: Attributes
       type: object
     CancelRuns:
@@ -1507,6 +1534,35 @@ components:
           propertyNames:
             maxLength: 255
           title: Slots
+          type: object
+        resources:
+          maxProperties: 10000
+          patternProperties:
+            ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$:
+              items:
+                maximum: 1125899906842624
+                minimum: 0
+                type: integer
+              maxItems: 4
+              minItems: 4
+              type: array
+          title: Resources
+          type: object
+        reserved:
+          maxProperties: 10000
+          patternProperties:
+            ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$:
+              $ref: '#/components/schemas/Reserved'
+          title: Reserved
+          type: object
+        speeds:
+          maxProperties: 10000
+          patternProperties:
+            ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$:
+              maximum: 10
+              minimum: 0.1
+              type: number
+          title: Speeds
           type: object
       required:
       - kind
@@ -2091,6 +2147,31 @@ components:
           maxItems: 100
           title: Lost
           type: array
+        dedicated:
+          items:
+            pattern: ^(class|owner|project)=[a-z0-9-]{1,64}$
+            type: string
+          maxItems: 16
+          title: Dedicated
+          type: array
+        disk_free_mib:
+          anyOf:
+          - maximum: 17592186044416
+            minimum: 0
+            type: integer
+          - type: 'null'
+          default: null
+          title: Disk Free Mib
+        cached:
+          additionalProperties:
+            maximum: 3600000
+            minimum: 0
+            type: integer
+          maxProperties: 200
+          propertyNames:
+            maxLength: 16
+          title: Cached
+          type: object
       required:
       - boot
       - free
@@ -2191,7 +2272,7 @@ components:
       title: KnownProgress
       type: object
     LaneDemand:
-      description: 'A scheduler''s demand for one lane: its slots in flight, and its ready tasks.'
+      description: 'A scheduler''s demand for one lane: its slots in flight, and its ready tasks that are not blocked.'
       properties:
         in_flight:
           maximum: 2147483647
@@ -2236,6 +2317,17 @@ components:
           minimum: 0
           title: Mean S
           type: number
+        weight:
+          default: 0.0
+          maximum: 1000000000000.0
+          minimum: 0
+          title: Weight
+          type: number
+        method:
+          default: ''
+          maxLength: 255
+          title: Method
+          type: string
       required:
       - in_flight
       - ready
@@ -2610,6 +2702,16 @@ components:
           - $ref: '#/components/schemas/RunSite'
           - type: 'null'
           default: null
+        gpus:
+          anyOf:
+          - items:
+              maxLength: 255
+              type: string
+            maxItems: 1000
+            type: array
+          - type: 'null'
+          default: null
+          title: Gpus
       required:
       - run
       - n
@@ -2926,6 +3028,42 @@ components:
       - worker
       title: Reports
       type: object
+    Reserved:
+      description: 'A reservation: its task starts within so many seconds, if that is known, and leaves `spare` room to
+        others.'
+      properties:
+        run:
+          pattern: ^[0-9a-hjkmnp-tv-z]{16}$
+          title: Run
+          type: string
+        n:
+          maximum: 2147483647
+          minimum: 0
+          title: N
+          type: integer
+        within_s:
+          anyOf:
+          - maximum: 1000000000.0
+            minimum: 0
+            type: number
+          - type: 'null'
+          default: null
+          title: Within S
+        spare:
+          items:
+            maximum: 1125899906842624
+            minimum: 0
+            type: integer
+          maxItems: 4
+          minItems: 4
+          title: Spare
+          type: array
+      required:
+      - run
+      - n
+      - spare
+      title: Reserved
+      type: object
     RollCall:
       description: A scheduler asks every worker for a heartbeat now, and the workers in `describe` for their attributes
         too.
@@ -3031,6 +3169,13 @@ components:
           maxLength: 1000
           title: Note
           type: string
+        task_class:
+          anyOf:
+          - pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+            type: string
+          - type: 'null'
+          default: null
+          title: Task Class
       required:
       - key
       title: RunRequest

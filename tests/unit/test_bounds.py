@@ -15,7 +15,7 @@ from fastapi.dependencies.utils import get_flat_params
 from pydantic import BaseModel, Field, TypeAdapter, ValidationError
 
 import warrener
-from warrener.client.views import alerts, fleet, runs, tasks
+from warrener.client.views import alerts, fleet, runs, scheduling, tasks
 from warrener.errors import InvalidMessage
 from warrener.messages.heartbeats import Heartbeat
 from warrener.messages.kinds import KINDS
@@ -29,7 +29,7 @@ MODELS: dict[str, type[BaseModel]] = {
     **KINDS,
     **{
         name: found
-        for part in (alerts, fleet, runs, tasks)
+        for part in (alerts, fleet, runs, scheduling, tasks)
         for name, found in vars(part).items()
         if inspect.isclass(found) and issubclass(found, BaseModel) and found is not BaseModel
     },
@@ -125,7 +125,7 @@ def test_no_pattern_lets_a_line_end_through() -> None:
     assert len(patterns) > 4
     for pattern, place in patterns.items():
         check = TypeAdapter(Annotated[str, Field(pattern=pattern)])
-        sample = next(text for text in ("a", "0" * 16, "0" * 32) if takes(check, text))
+        sample = next(text for text in ("a", "0" * 16, "0" * 32, "class=a") if takes(check, text))
         assert place == "AckAsked.note" or not takes(check, f"{sample}\n"), f"{place}: {pattern}"
 
 

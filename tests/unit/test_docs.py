@@ -20,9 +20,11 @@ from warrener.states import State
 from warrener.stores.tables import metadata
 from warrener.workflows.fields.task_fields import TaskFields
 from warrener.workflows.planning import RunFacts
+from warrener.workflows.reading.admin_files import read_admin_file
 from warrener.workflows.reading.yaml import read_workflow
+from warrener.workflows.scheduling_file.scheduling import read_scheduling
 from warrener.workflows.schema import json_schema
-from warrener.workflows.targets_file.reading import read_targets
+from warrener.workflows.targets_file.described import read_described
 from warrener.workflows.templates import filters
 from warrener_services.elastic.rules import read_rules
 
@@ -51,7 +53,11 @@ def test_every_workflow_of_the_documentation_is_accepted_and_written_back_the_sa
         return
     if text.startswith("targets:"):
         (tmp_path / "targets.yaml").write_text(text)
-        assert read_targets(tmp_path / "targets.yaml")
+        assert read_admin_file(tmp_path / "targets.yaml", read_described)
+        return
+    if text.startswith("classes:"):
+        (tmp_path / "scheduling.yaml").write_text(text)
+        assert read_admin_file(tmp_path / "scheduling.yaml", read_scheduling)
         return
     assert text.startswith("workflow:"), "an example is a whole workflow"
     assert read_workflow(Workflow.from_yaml(text).to_yaml()).digest == read_workflow(text).digest
