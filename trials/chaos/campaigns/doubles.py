@@ -145,7 +145,7 @@ class _Strikes(Takeovers):
                 self.wrong(f"{self.crew.name_of(site)}: {error}", "stuck")
 
     async def _strike(self, client: AsyncClient, site: int, fault: str) -> bool:
-        """Make one trial; return False if the jobs were over before it could strike."""
+        """Make one trial; return False if the moment for it has passed."""
         crew, place = self.crew, self.crew.place_of(site)
         await self.man(site)
         earlier = set(place.glob("batches/wr*"))
@@ -157,6 +157,8 @@ class _Strikes(Takeovers):
         keeper = await crew.keeper(site)
         if not (attempts := _open_attempts(place, run)):
             return False
+        if not any(crew.stands_by(n) for n in range(site, crew.size, crew.sites) if n != keeper):
+            return False  # the cut before has led to a take-over, so nobody is left for another one
         phase = "running" if any((one / "owner").exists() for one in attempts) else "submitting"
         number = self.begins(fault, f"host-{keeper}", run=run, phase=phase)
         await (self._kill(site, keeper) if fault == "keeper_kills" else self._cut(keeper))

@@ -43,7 +43,8 @@ NAME = "hpc"
 LEASE_S = 6.0
 _ALONE = ("unshare", "--pid", "--fork", "--kill-child", "--mount-proc")
 _PATH = os.pathsep.join(str(Path(__file__).parents[3] / one) for one in ("", "common", "services"))
-_BACK_WITHIN_S = 60.0
+_BACK_WITHIN_S = 100.0
+"""A worker that was cut off often logs in once a minute. Only then does it learn that it has to stop."""
 _END_WITHIN_S = 120.0
 
 
