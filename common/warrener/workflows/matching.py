@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Sequence
 
@@ -20,6 +21,8 @@ from warrener.workflows.templates.requirements import BUILT_IN, SIZES, requireme
 
 _TRUTHS = {"": True, "true": True, "false": False}
 _MOST_REASONS = 6
+MOST_WORK = 500_000
+"""The most `work` times workers that is spent at once on warnings: some 100 ms."""
 
 
 def attributes_of(beat: Heartbeat, has: Attributes | None, speed: float) -> dict[str, Attribute]:
@@ -95,11 +98,18 @@ def _values(one: Candidate, places: Sequence[Place]) -> str:
         if said.names and not any(said.holds(place.attributes) for place in places):
             for name in sorted(said.names - known):
                 near = "" if name in BUILT_IN else meant(name, sorted({*known, *BUILT_IN}))
-                return f" (no worker has the attribute {printable(name)}{near})"
+                return f" (no worker has the attribute {printable(name)}{near or _hint(name, said.text)})"
             name = min(said.names)
             values = sorted({shown_value(name, place.attributes[name]) for place in places if name in place.attributes})
             return f" (their {name}: {', '.join(values[:4])}{', …' * bool(values[4:])})"
     return ""
+
+
+def _hint(name: str, text: str) -> str:
+    """Say how to write what was probably meant by an attribute that nobody has."""
+    if re.search(rf"\bnot\s+{re.escape(name)}\b", text):
+        return f"; `not {name} | default(false)` takes those without it"
+    return f"; text stands in quotes: '{name}'" if re.search(rf"[=!]=\s*{re.escape(name)}\b", text) else ""
 
 
 def shown_value(name: str, value: Attribute) -> str:

@@ -83,6 +83,7 @@ def test_a_requirement_is_true_false_or_unknown(text: str, truth: bool | None) -
         ("'a' in site", "looks into a list"),
         ("cpus * 2 > 1", "has attributes"),
         ("site in [1]", "a number with text"),
+        ("x in software | default(5)", "has to be a list"),
         ("", "nothing in it"),
         ("x" * 301, "at most 300"),
     ],

@@ -16,7 +16,11 @@ from warrener.workflows.scheduling_file.scheduling import read_scheduling
 
 FILE = read_scheduling(
     {
-        "classes": {"urgent": {"allow": ["ops"]}, "default": {"max_priority": 6}, "io": {"limits": "disk"}},
+        "classes": {
+            "urgent": {"allow": ["ops"]},
+            "default": {"max_priority": 6},
+            "io": {"limits": {"name": "disk", "weight": 2}},
+        },
         "rules": [
             {"when": "owner == 'bot'", "class": "urgent", "priority": 8},
             {"when": "project like 're-*'", "class": "batch"},
@@ -36,7 +40,19 @@ def test_a_class_fills_only_the_fields_that_nobody_wrote() -> None:
     usual, own = planned({"class": "batch"}), planned({"class": "batch", "priority": 4, "retry": 0, "grace": 5})
     assert (usual.priority, usual.policy.retry.count, usual.policy.retry.delay) == (2, 3, timedelta(minutes=30))
     assert (own.priority, own.policy.retry.count, own.policy.grace_s) == (4, 0, 5)
-    assert planned({"class": "io", "limits": "tape"}).lane == "disk,tape@job"
+    assert planned({"class": "io", "limits": "tape"}).lane == "disk*2,tape@job"
+
+
+def test_no_task_gets_around_the_bounds_of_classes() -> None:
+    assert planned({"class": "io", "limits": "disk"}).lane == "disk*2@job"
+    with pytest.raises(InvalidWorkflow, match="no run may keep it"):
+        planned({"class": "io", "limits": {"name": "disk", "keep": "run"}})
+    with pytest.raises(InvalidWorkflow, match="more than the class batch allows: 6"):
+        planned({"class": "batch", "priority": 9})
+    file = read_scheduling({"classes": {"urgent": {"allow": []}, **{f"c{n}": {} for n in range(12)}}})
+    tasks = {name: job(**{"class": name}) for name in file.classes}
+    with pytest.raises(InvalidWorkflow, match="may not use the class urgent"):
+        classed(Definition.parse({"workflow": "w", "tasks": tasks}).plan({}, run=RunFacts("r", "eve")), file)
 
 
 def test_the_submission_goes_before_the_workflow_and_that_before_the_first_rule() -> None:

@@ -67,6 +67,11 @@ class Candidate(NamedTuple):
         said = (*self.requires, *(one for one, _ in self.prefer))
         return frozenset(bias.by for bias in self.biases).union(*(one.names for one in said))
 
+    @property
+    def work(self) -> int:
+        """A measure of the work to judge it at one place: mainly the characters of its requirements."""
+        return 10 + sum([len(one.text) for one in self.requires]) + sum([len(one.text) for one, _ in self.prefer])
+
 
 class Backfill(NamedTuple):
     """The terms of a reserved worker: a task ends within so many seconds, or takes only `spare` room."""

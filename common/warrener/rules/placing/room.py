@@ -42,8 +42,8 @@ class Offers:
         """Return the places that may do a task. One that has some of its inputs is offered by itself as well."""
         known = self._known.get(one)
         if known is None:
-            if not one.names <= self._names:
-                self._divide(self._names | one.names)
+            if (new := one.names - self._names) and (new := new & self._present):
+                self._divide(self._names | new)
             costs, missing = self._costs(one), missing_ms(one, ())
             known = self._known[one] = [(cost + missing, self._cohorts[k]) for k, cost in costs.items()]
             saved: dict[int, int] = {}
@@ -117,6 +117,10 @@ class Offers:
         if n not in self._single:
             self._single[n] = Cohort([n], self.places[n].delay_ms)
         return self._single[n]
+
+    @cached_property
+    def _present(self) -> frozenset[str]:
+        return frozenset[str]().union(*(place.attributes for place in self.places))
 
     @cached_property
     def _holders(self) -> dict[str, list[int]]:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
+from itertools import islice
 from typing import Any
 
 from warrener.errors import InvalidWorkflow
 from warrener.kinds import WITHOUT_WORKERS, Kind
 from warrener.lanes import limits_in
-from warrener.rules.limits import QUOTA, Use, uses_of
+from warrener.rules.limits import ATTEMPT, QUOTA, RUN, Use, uses_of
 from warrener.values.problems import meant
 from warrener.workflows.planning import Plan, RunFacts, TaskPlan
 from warrener.workflows.run_limits import with_uses
@@ -28,7 +30,7 @@ def classed(plan: Plan, file: Scheduling) -> Plan:
     if not (plan.classes or run.task_class or file.rules or file.quotas or DEFAULT_CLASS in file.classes):
         return plan
     named = {run.task_class} if run.task_class else plan.classes
-    if problems := [says for name in sorted(named)[:10] if (says := _refusal(name, run, file))]:
+    if problems := list(islice(filter(None, (_refusal(name, run, file) for name in sorted(named))), 10)):
         raise InvalidWorkflow(problems)
     about = {"workflow": plan.name, "owner": run.owner, "project": run.project}
     rule = next((one for one in file.rules if requirement(one.when).holds(about)), _NO_RULE)
@@ -57,19 +59,29 @@ def _changed(task: TaskPlan, run: RunFacts, rule: ClassRule, file: Scheduling) -
     if task.kind is Kind.WORKFLOW and not chosen and rule is _NO_RULE:
         return {}  # the tasks of its run have classes of their own
     name = chosen or rule.task_class or (DEFAULT_CLASS if DEFAULT_CLASS in file.classes else "")
-    fields, priority = file.classes.get(name, _NO_CLASS), task.priority
+    fields, priority, most = file.classes.get(name, _NO_CLASS), task.priority, file.max_priority(name)
     if run.priority is None and "priority" not in task.said:
         usual = (fields.priority, rule.priority) if chosen else (rule.priority, fields.priority)
-        priority = min(next(one for one in (*usual, priority) if one is not None), fields.max_priority)
-    if priority > fields.max_priority:
+        priority = min(next(one for one in (*usual, priority) if one is not None), most)
+    if priority > most:
         where = f"tasks.{task.name}.priority" if run.priority is None else "priority"
-        raise InvalidWorkflow([f"{where}: {priority} is more than the class {name} allows: {fields.max_priority}"])
+        raise InvalidWorkflow([f"{where}: {priority} is more than the class {name} allows: {most}"])
     policy = task.policy.model_copy(update={"task_class": name, **_filled(task, fields)})
     quota = [] if file.quota(run.owner).max_running is None else [Use(QUOTA + run.owner, 1)]
-    own = {use.name for use in uses_of(limits_in(task.lane))}
-    lane = with_uses(task.lane, [*(use for use in fields.limits if use.name not in own), *quota])
+    lane = with_uses(task.lane, [*_limits(task, name, fields), *quota])
     text = policy.model_dump_json(exclude_defaults=True)
     return {"lane": lane, "priority": priority, "policy": policy, "policy_text": text}
+
+
+def _limits(task: TaskPlan, name: str, fields: ClassFields) -> Iterator[Use]:
+    """Yield the limits of a class. A task that names one of them may take more of it, or for longer, and never less."""
+    own = {use.name: use for use in uses_of(limits_in(task.lane))}
+    for use in fields.limits:
+        its = own.get(use.name, use)
+        if its.keep == RUN:
+            says = f"each task of the class {name} takes {use.name} by itself, so no run may keep it"
+            raise InvalidWorkflow([f"tasks.{task.name}.limits: {says}"])
+        yield Use(use.name, max(use.weight, its.weight), use.keep if its.keep == ATTEMPT else its.keep)
 
 
 def _filled(task: TaskPlan, fields: ClassFields) -> dict[str, Any]:

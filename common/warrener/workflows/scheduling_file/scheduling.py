@@ -95,7 +95,7 @@ class ClassFields(Written):
     within: Within = "path"
     reserve: Reserve | None = None
     allow: Allowed | None = None
-    max_priority: Priority = 9
+    max_priority: Priority | None = None
 
     @model_validator(mode="before")
     @classmethod
@@ -175,6 +175,15 @@ class Scheduling(Written):
     """How long a task waits at most for a better worker than a free one."""
     max_pass: Duration = timedelta(minutes=1)
     """How long lighter tasks pass one that waits for much of a limit."""
+
+    def max_priority(self, task_class: str) -> int:
+        """Return the highest priority of a class. One that is open to all is no way around that of `default`."""
+        fields = self.classes.get(task_class)
+        if fields is not None and fields.max_priority is not None:
+            return fields.max_priority
+        if fields is None or fields.allow is not None or task_class == DEFAULT_CLASS:
+            return 9
+        return max(self.max_priority(DEFAULT_CLASS), fields.priority or 0)
 
     def quota(self, owner: str) -> Quota:
         """Return the quota of an owner."""

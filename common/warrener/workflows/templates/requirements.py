@@ -113,6 +113,8 @@ class _Reader:
                 return self._test(node)
             case nodes.Filter(name="default", args=[usual]):
                 part, instead = self._part(node.node), _constant(usual)
+                if part.sort not in (_ANY, _sort(instead)):
+                    raise ValueError(f"the default has to be {part.sort}")
                 return _Part(lambda has: instead if (value := part.compute(has)) is None else value, part.sort)
             case nodes.Call(node=nodes.Name(name="version"), args=[given]):
                 if isinstance(given, nodes.Const) and _version(given.value) is None:
@@ -149,7 +151,8 @@ class _Reader:
             sorts = {left.sort, *map(_sort, right.compute({}) or ())}
         if len(sorts - {_ANY}) > 1 or sorts == {_VERSION, _ANY}:
             first, second, *_ = sorted(sort or _TEXT for sort in sorts - ({_ANY} if len(sorts - {_ANY}) > 1 else set()))
-            raise ValueError(f"it compares {first} with {second}")
+            hint = "; write version(…) on both sides" if _VERSION in sorts else ""
+            raise ValueError(f"it compares {first} with {second}{hint}")
         if sign in _ORDERS and sorts & {_TEXT, _TRUTH, _LIST}:
             raise ValueError("only numbers and versions have an order, as in version(cuda) >= version('12.4')")
         if _name(one) in SIZES and isinstance(other, nodes.Const) and 0 < other.value < 10**6:
