@@ -6,6 +6,7 @@ Each step costs the logarithm of the number of lines, however they are divided a
 from __future__ import annotations
 
 import heapq
+import math
 from collections.abc import Container, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar
@@ -24,10 +25,26 @@ _NOTHING = 1e-3
 
 @dataclass(slots=True)
 class Ledger:
-    """The tags of a lane's keys; `now` is that of the last start, the virtual time."""
+    """The tags of a lane's keys. `ahead`: the slot-seconds in them that are only expected.
+
+    `now` is the virtual time: the highest tag that has had a start, without what was only expected.
+    """
 
     tags: dict[str, float] = field(default_factory=dict)
+    ahead: dict[str, float] = field(default_factory=dict)
     now: float = 0.0
+
+    def start(self, key: str, slot_s: float, weights: Mapping[str, float]) -> None:
+        """Charge a key for what it is expected to use."""
+        ahead = self.ahead.get(key, 0.0)
+        self.now = max(self.now, self.tags.get(key, 0.0) - ahead / weight_of(key, weights))
+        self.ahead[key] = ahead + slot_s
+        self.charge(key, slot_s, weights)
+
+    def end(self, key: str, slot_s: float) -> None:
+        """Note that a start with this charge has ended."""
+        if (left := self.ahead.pop(key, 0.0) - slot_s) > _NOTHING:
+            self.ahead[key] = left
 
     def charge(self, key: str, slot_s: float, weights: Mapping[str, float]) -> None:
         """Charge a key; a negative amount corrects an earlier charge."""
@@ -60,6 +77,8 @@ class ReadyLine:
     """Its first tasks, while a release looks behind them."""
     reach: float = 1.0
     """The part of its lane's slots that could do its tasks."""
+    at_once: float = math.inf
+    """How many of these its tasks could fill at a time."""
 
 
 class _Heap(Generic[T]):

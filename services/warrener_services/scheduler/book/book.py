@@ -93,8 +93,8 @@ class LaneLoad:
     endings: ExpectedEnds = field(default_factory=ExpectedEnds)
     classes: Counter[str] = field(default_factory=Counter)
     """The slots in flight by class."""
-    reservations: dict[Hashable, Reservation] = field(default_factory=dict)
-    """One for each class of requirement."""
+    reservations: dict[tuple[int, Hashable], Reservation] = field(default_factory=dict)
+    """By priority and class of requirement."""
     is_cut_short: bool = False
     """Whether the last release left lines to the next one."""
     method: str = ""

@@ -6,26 +6,46 @@ from collections import Counter, deque
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from heapq import nsmallest
 from typing import NamedTuple
 
 from warrener.ids import TaskRef
 from warrener.lanes import Lane
 from warrener.rules.limits import ATTEMPT, LARGEST, QUOTA, RUN, Portion, StartRate, Use, bound_of, entry_of, uses_of
+from warrener.rules.placing.amounts import ONE_SLOT
+from warrener.rules.profiles import read_profile
 from warrener.store.limits import WHOLE_RUN, KeptLimit
 from warrener.store.tasks import TaskRow
 from warrener_services.scheduler.book.lines import LIMIT, RATE, Condition
 
 TOKENS_LAST = timedelta(seconds=2)
 """How long drawn tokens may be spent. The bucket fills meanwhile, so old ones would add to its burst."""
+_MOST_OVERDUE = 100
 
 
 class LimitsWanted(NamedTuple):
-    """The limits that the tasks of a line wait for, the condition that blocked the first of them, and since when."""
+    """The limits that the tasks of a line wait for, the last condition that blocked the first one, and since when."""
 
     uses: Sequence[Use]
     tasks: int
     condition: Condition
     since: datetime
+    priority: int
+    is_heavy: bool
+    """Whether it needs more than one slot, so that its limits may be taken again before it has room."""
+
+    @property
+    def can_starve(self) -> bool:
+        """Whether it needs more at once than one end sets free."""
+        return self.is_heavy or sum(use.weight for use in self.uses) > 1
+
+
+class _Overdue(NamedTuple):
+    """A line that was passed for too long, and the part of a limit that tasks up to its priority leave free."""
+
+    line: Lane
+    weight: int
+    priority: int
 
 
 @dataclass(slots=True)
@@ -52,8 +72,9 @@ class OwnPortions:
     kept: dict[TaskRef, dict[str, int]] = field(default_factory=dict)
     """The weights of the limits that tasks and runs keep."""
     wants: dict[Lane, LimitsWanted] = field(default_factory=dict)
-    overdue: dict[str, tuple[Lane, int]] = field(default_factory=dict)
-    """By limit: a line whose heavy tasks were passed for too long, and their weight, which others leave free."""
+    overdue: dict[str, _Overdue] = field(default_factory=dict)
+    passed_at: dict[str, datetime] = field(default_factory=dict)
+    """When a task last took each of the limits that others wait for."""
     eased: deque[Condition] = field(default_factory=deque)
     """The conditions that may block less than at the last release."""
     is_short: bool = False
@@ -102,12 +123,18 @@ class OwnPortions:
             return uses
         return [use for use in uses if use.keep == ATTEMPT or use.name not in self.kept.get(keeper_of(row, use), ())]
 
+    def keeps_any(self, row: TaskRow) -> bool:
+        """Tell whether a task or its run keeps a limit. It leaves nothing free for others, who may wait for its end."""
+        return bool(self.kept) and (row.ref in self.kept or TaskRef(row.run, WHOLE_RUN) in self.kept)
+
     def lacking(self, row: TaskRow, line: Lane, now: datetime) -> tuple[Condition, Hashable] | None:
         """Return the first limit without room for a task, or else its first rate without a token; and its weight."""
         for name, weight, _ in self.needed(row):
-            first, kept_free = self.overdue.get(name, (None, 0))
-            if self.used[name] + weight + kept_free * (first != line) > self.caps.get(name, 0):
-                return (LIMIT, name), (weight, first == line)
+            first = self.overdue.get(name)
+            passes = first is None or first.line == line or row.priority > first.priority or self.keeps_any(row)
+            room = weight if first is None or passes else weight + first.weight
+            if self.used[name] + room > self.caps.get(name, 0):
+                return (LIMIT, name), (weight, first is not None and first.line == line, self.keeps_any(row))
         for name in self._rated(row):
             tokens = self.tokens.get(name)
             if tokens is None or tokens.left <= 0 or abs(now - tokens.at) >= TOKENS_LAST:
@@ -117,27 +144,41 @@ class OwnPortions:
     def want(self, row: TaskRow, line: Lane, tasks: int, condition: Condition, now: datetime) -> None:
         """Note that so many tasks of a line wait for the limits of this one."""
         before, uses = self.wants.get(line), self.needed(row)
-        since = before.since if before is not None and before.condition == condition else now
-        self.wants[line] = LimitsWanted(uses, tasks, condition, since)
+        since, is_heavy = now if before is None else before.since, read_profile(row.profile).need != ONE_SLOT
+        self.wants[line] = LimitsWanted(uses, tasks, condition, since, row.priority, is_heavy)
         self.is_short |= any(self.caps.get(use.name, 0) < (bound_of(use.name, self.bounds) or 0) for use in uses)
 
     def start(self, row: TaskRow, line: Lane, now: datetime) -> None:
         """Spend the tokens of a task, and let its line wait anew."""
         for name in self._rated(row):
             self.tokens.get(name, DrawnTokens(0, now, now)).left -= 1
-        want = self.wants.pop(line, None)
-        if want is not None and self.overdue.get(want.condition[1], ("",))[0] == line:
-            del self.overdue[want.condition[1]]
-            self.eased.append(want.condition)
+        self.wants.pop(line, None)
+        for name, _, _ in uses_of(row.limits) if self.wants or self.overdue else ():
+            self.passed_at[name] = now
+            if name in self.overdue and self.overdue[name].line == line:
+                del self.overdue[name]
+                self.eased.append((LIMIT, name))
 
-    def review(self, waits: Callable[[Lane], bool], passed_since: datetime) -> None:
-        """Forget the lines that wait no more, and find the overdue ones."""
+    def review(self, waits: Callable[[Lane], bool], has_worker: Callable[[Lane], bool], passed_since: datetime) -> None:
+        """Forget the lines that wait no more, and find the overdue ones. Each has all of its limits kept, or none."""
         self.wants = {line: want for line, want in self.wants.items() if waits(line)}
+        wanted = {use.name for want in self.wants.values() for use in want.uses}
+        self.passed_at = {name: at for name, at in self.passed_at.items() if name in wanted}
         self.overdue = {}
-        for line, want in sorted(self.wants.items(), key=lambda one: one[1].since):
-            for name, weight, _ in want.uses if want.since <= passed_since else ():
-                if want.condition == (LIMIT, name) and 1 < weight <= (bound_of(name, self.bounds) or 0):
-                    self.overdue.setdefault(name, (line, weight))
+        old = [one for one in self.wants.items() if one[1].since <= passed_since and self._is_passed(one[1])]
+        for line, want in nsmallest(_MOST_OVERDUE, old, key=lambda one: (-one[1].priority, one[1].since)):
+            if all(use.name not in self.overdue for use in want.uses) and has_worker(line):
+                self.overdue |= {name: _Overdue(line, weight, want.priority) for name, weight, _ in want.uses}
+
+    def _is_passed(self, want: LimitsWanted) -> bool:
+        """Tell whether a line waits because others take its limits, and not for a token or for one long holder."""
+        if not want.can_starve or want.condition[0] == RATE:
+            return False
+        passed = {name for name, _, _ in want.uses if name in self.passed_at and self.passed_at[name] >= want.since}
+        return bool(passed) and all(
+            weight + self.used[name] * (name not in passed) <= (bound_of(name, self.bounds) or 0)
+            for name, weight, _ in want.uses
+        )
 
     def are_strict(self, limits: str) -> bool:
         """Tell whether no attempt may run beyond these limits, not even one that was taken back a moment ago."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterator
 from dataclasses import dataclass, field
+from datetime import datetime, timedelta
 from itertools import chain, islice
 
 from warrener.lanes import Lane, lane_in, profile_in
@@ -27,6 +28,7 @@ _LEAST_ROWS = 32
 """A new window has its part of so many rows, and at least so many."""
 _COUNTED = 200
 """How many lines of a lane are counted for its demand."""
+_MATCHED_AT_ONCE, _REST_FOR_EACH = 100, timedelta(milliseconds=5)
 
 
 @dataclass(slots=True)
@@ -51,6 +53,7 @@ class Lines:
         self._all: dict[Lane, ReadyLine] = {}
         self._low: dict[ReadyLine, None] = {}
         self._blocked: dict[Condition, dict[Hashable, Band]] = {}
+        self._matched: tuple[datetime, timedelta] | None = None  # when, and the rest that follows
 
     def __iter__(self) -> Iterator[ReadyLine]:
         return iter(self._all.values())
@@ -114,6 +117,15 @@ class Lines:
         for condition in [one for one in self._blocked if one[0] in words]:
             self.wake(condition)
 
+    def match_anew(self, now: datetime) -> bool:
+        """Wake the lines that no worker matched; False if it is too soon, as they are so many."""
+        if self._matched is not None and abs(now - self._matched[0]) < self._matched[1]:
+            return False
+        sorts = sum(len(bands) for (word, _), bands in self._blocked.items() if word == MATCH)
+        self._matched = now, (sorts - _MATCHED_AT_ONCE) * _REST_FOR_EACH
+        self.wake_all(MATCH)
+        return True
+
     def wanting(self, lane: Lane) -> Iterator[ReadyLine]:
         """Yield the first few lines of a lane that wait for nothing but slots."""
         bands = (*self.lanes[lane].bands.values(), *self._blocked.get((ROOM, lane), {}).values())
@@ -151,7 +163,9 @@ class Lines:
 
     def _come_back(self, lane: LaneLines, key: str) -> None:
         if key:
-            lane.ledger.come_back(key, min([band.first()[0][1] for band in lane.bands.values() if band], default=None))
+            firsts = [band.first() for band in lane.bands.values() if band]
+            tags = [rank[1] for rank, line in firsts if line.woken_from is None]  # a blocked key may lag far behind
+            lane.ledger.come_back(key, min(tags, default=None))
 
     def _sort(self, lane: LaneLines, line: ReadyLine) -> None:
         turn = line.window.turn

@@ -73,7 +73,8 @@ def read_scheduling_file(book: Book, tx: Transaction) -> None:
         log.error("going on with an earlier scheduling file", reason=str(error))
         book.scheduling = book.scheduling._replace(version=tx.scheduling.version())
     shares = book.scheduling.file.shares
-    book.charges.weights = {} if shares is None else shares.weights
+    if shares is not None:
+        book.charges.weights, book.charges.half_life_s = shares.weights, shares.half_life.total_seconds()
     if (by := "" if shares is None else shares.by) != book.lines.shared_by:
         book.lines.sort_anew(by)
     tell_apart(book)

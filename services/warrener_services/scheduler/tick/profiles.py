@@ -31,6 +31,7 @@ def profile_of(book: Book, row: TaskRow, section: str | None = None) -> Profile:
     if row.limits and book.limits.kept:
         needed = book.limits.needed(row)
         marks += "".join(use.keep[0] for use in uses_of(row.limits) if use not in needed)
+        marks += "k" * book.limits.keeps_any(row)
     owner = row.owner or ""
     return Profile(
         profile.priority, profile.task_class, need, profile.asks,

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from functools import cached_property
 
 from warrener.lanes import Lane, limits_in
 from warrener.rules.credit import credit
 from warrener.rules.placing.costs import Bias
+from warrener.rules.profiles import read_profile
 from warrener.rules.shares import weight_of
 from warrener.runs import site_name
 from warrener_services.scheduler.book.bands import ReadyLine
@@ -30,7 +32,7 @@ class Allowance:
         held = {name: slots for name, slots in self._slots.items() if not self.reserves[name].lend}
         slots = max(1, whole - sum(held.values()))  # a reserve never takes the last slot
         self._in_flight = load.in_flight - sum(min(slots, load.classes[name]) for name, slots in held.items())
-        self._all = whole
+        self._all = self._whole = whole
         if book.peers.others:
             ready, weight = wanted(book, lane)
             slots = book.peers.share(lane, slots, load.in_flight + ready, tick.now, weight)
@@ -47,33 +49,58 @@ class Allowance:
             return 0
         return max(0, min(self._slots[task_class] - self._load.classes[task_class], self._all - self._load.in_flight))
 
-    def spares_reserves(self, weight: int) -> bool:
-        """Tell whether a heavy task leaves the reserved slots free; one that could never do so may start alone."""
-        return not self.reserves or self.ordered + weight <= self.credit.free or not self._in_flight + self.ordered
+    def spares_reserves(self, weight: int, *, lifted: bool) -> bool:
+        """Tell whether a task leaves the reserved slots free; one that could never do so may start alone.
+
+        `lifted`: it has the turn of the floor, which may take one of them.
+        """
+        return (
+            self.ordered + weight <= self.credit.free or (lifted and weight == 1) or not self._in_flight + self.ordered
+        )
+
+    def is_too_heavy(self, weight: int, task_class: str) -> bool:
+        """Tell whether a task could only start in slots that other classes have reserved strictly."""
+        strict = (name for name, one in self.reserves.items() if one.strict and not one.lend and name != task_class)
+        return weight > max(1, self._whole - sum(self._slots[name] for name in strict))
 
     def take(self, weight: int, task_class: str) -> None:
         """Count an order that is about to be made."""
         is_held = task_class in self.reserves and not self.reserves[task_class].lend
         self.ordered += max(0, weight - self.owed(task_class)) if is_held else weight
 
-    def full_sites(self, weight: int) -> Bias:
-        """Return the sites where a task of another class would take reserved slots."""
+    def kept_free(self, weight: int) -> Iterator[Bias]:
+        """Yield the workers on which a task of another class would take the reserved slots of their site, if any."""
         book, left, whole = self._tick.book, Counter[str](), Counter[str]()
-        sites, elsewhere = {one.name: site_name(one.site) for one in self._workers}, book.peers.used(self._tick.now)
-        for worker in self._workers:
-            whole[sites[worker.name]] += worker.slots
-            left[sites[worker.name]] += worker.slots - book.used.get(worker.name, 0) - elsewhere.get(worker.name, 0)
-        held = sum(one.slots[self._lane] for one in self.reserves.values() if not one.lend)
-        return Bias(
-            "site", tuple((site, None) for site, free in left.items() if free < min(weight + held, whole[site]))
-        )
+        elsewhere = book.peers.used(self._tick.now)
+        for worker, site in self._for_reserves:
+            whole[site] += worker.slots
+            left[site] += worker.slots - book.used.get(worker.name, 0) - elsewhere.get(worker.name, 0)
+        if full := {site for site, free in left.items() if free < min(weight + self._unused[site], whole[site])}:
+            yield Bias("worker", tuple((worker.name, None) for worker, site in self._for_reserves if site in full))
+
+    @cached_property
+    def _for_reserves(self) -> list[tuple[KnownWorker, str]]:
+        """The workers that are not dedicated to others than the classes with a reserve, with their sites."""
+        words = {f"class={name}" for name in self.reserves}
+        return [(one, site_name(one.site)) for one in self._workers if not one.dedicated or one.dedicated & words]
+
+    @cached_property
+    def _unused(self) -> dict[str, int]:
+        """The reserved slots of each site that their classes do not fill."""
+        sites: dict[str | None, str] = {worker.name: site for worker, site in self._for_reserves}
+        held = {name: one.slots[self._lane] for name, one in self.reserves.items() if not one.lend}
+        used: Counter[tuple[str, str]] = Counter()
+        for row in self._tick.book.in_flight.values() if any(self._load.classes[name] for name in held) else ():
+            if row.profile and row.worker in sites:
+                used[sites[row.worker], read_profile(row.profile).task_class] += row.weight
+        return {site: sum(max(0, n - used[site, name]) for name, n in held.items()) for site in {*sites.values()}}
 
 
 def wanted(book: Book, lane: Lane) -> tuple[int, float]:
     """Return how many tasks of a lane wait for nothing but slots, and the weights of their shares together."""
     lines = list(book.lines.wanting(lane))
     weight = sum(weight_of(key, book.charges.weights) for key in {line.key for line in lines} if key)
-    return sum(math.ceil(max(1, within_limits(book, line)) * line.reach) for line in lines), weight
+    return sum(max(1, math.ceil(min(within_limits(book, one) * one.reach, one.at_once))) for one in lines), weight
 
 
 def within_limits(book: Book, line: ReadyLine) -> int:

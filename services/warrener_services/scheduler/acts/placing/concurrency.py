@@ -72,15 +72,17 @@ def _admit(tick: Tick, key: str) -> None:
 def _supersede(tick: Tick, run: RunRow, going: Sequence[RunRow], waiting: Sequence[RunRow]) -> list[RunRow]:
     """Cancel the runs of its owner that a new run replaces; return those that wait on."""
     reason = f"{SUPERSEDED} by run {run.id}"
-    for one in waiting:
-        if one.owner == run.owner:
+    replaced = [one for one in waiting if one.owner == run.owner]
+    if run.when_full == "cancel_running":  # the newest ones stay
+        too_many = len(going) + len(replaced) + 1 - (run.most_runs or 1)
+        replaced = [*(one for one in going if one.owner == run.owner), *replaced][: max(0, too_many)]
+    for one in replaced:
+        if one.blocked:
             _drop(tick, one, reason)
-    oldest = next((one for one in going if one.owner == run.owner), None)
-    if run.when_full == "cancel_running" and oldest is not None and oldest.state != RunState.CANCELLING:
-        if all(wish[:2] != (oldest.id, "cancel") for wish in tick.changes.wanted):
-            tick.changes.wanted.append(Wish(oldest.id, "cancel", tick.now, reason))
-        tick.book.look_by(tick.now)
-    return [one for one in waiting if one.owner != run.owner]
+        elif one.state != RunState.CANCELLING and all(wish[:2] != (one.id, "cancel") for wish in tick.changes.wanted):
+            tick.changes.wanted.append(Wish(one.id, "cancel", tick.now, reason))
+            tick.book.look_by(tick.now)
+    return [one for one in waiting if one.state not in FINAL]
 
 
 def _drop(tick: Tick, run: RunRow, reason: str) -> None:

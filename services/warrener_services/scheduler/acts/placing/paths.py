@@ -66,6 +66,12 @@ def bound_s(history: History, row: TaskRow) -> float:
     return math.inf if seconds is None else history.rarely_above_s(row.workflow, _known_as(row), seconds)
 
 
+def promised_s(history: History, row: TaskRow) -> float:
+    """Return the run time by which a task may fill reserved room. `expect` is no promise, as nothing enforces it."""
+    policy = policy_of(row.policy)
+    return math.inf if policy.timeout_s is None and policy.expect_s is not None else bound_s(history, row)
+
+
 def learn(book: Book, row: TaskRow, seconds: float, reporter: str) -> None:
     """Remember the run time of a task at speed 1, unless its definition has one; and its host's speed."""
     worker = book.fleet.get(reporter) if seconds > SHORTEST_S else None

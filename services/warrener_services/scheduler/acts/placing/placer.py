@@ -28,7 +28,7 @@ from warrener.workflows.fields.policy import policy_of
 from warrener_services.scheduler.acts.placing import reserving
 from warrener_services.scheduler.acts.placing.allowance import Allowance
 from warrener_services.scheduler.acts.placing.candidates import belongs_to, biases, places, plain_candidate
-from warrener_services.scheduler.acts.placing.paths import bound_s
+from warrener_services.scheduler.acts.placing.paths import promised_s
 from warrener_services.scheduler.acts.sites import site_of
 from warrener_services.scheduler.book.bands import ReadyLine
 from warrener_services.scheduler.book.fleet.workers import KnownWorker
@@ -62,7 +62,7 @@ class Placer:
     ) -> None:
         self._tick, self._book, self._lane, self._workers, self._allowance = tick, tick.book, lane, workers, allowance
         self._is_of_calls = app_of(lane) is not None
-        self._by_site = bool(allowance.reserves) and len(allowance.sites) > 1
+        self._by_site = bool(allowance.reserves) and (len(allowance.sites) > 1 or bool(self._dedicated))
         self._places_all = (
             self._by_site or (is_crowded and not self._is_of_calls) or bool(reserving.backfills(tick, lane))
         )
@@ -97,12 +97,12 @@ class Placer:
         """Take room for a task, and return its worker; `had`: the worker that was reserved for it."""
         room = self._opened(had)
         plain = plain_candidate(self._book, row, profile.need, site_of(self._tick, row))
-        if not room.offers.of(plain):
+        if not room.offers.of(plain) or self._is_too_heavy(profile):
             return Unplaced(MATCH, plain)
         one = self._candidate(row, plain, seconds, is_owed=self._allowance.owed(profile.task_class) > 0)
         found = room.cheapest(one)
         if found is None:
-            line.reach = self._reach(room, plain)
+            line.reach, line.at_once = self._reach(room, one._replace(inputs=()) if profile.run else plain)
             is_own = room.cheapest(one._replace(length_s=0.0, bound_s=0.0)) is not None
             if not is_own and not one.biases:
                 self._blocked.append(Lot(one, len(line.window), _BLOCKED_MS))
@@ -120,12 +120,16 @@ class Placer:
     def has_room(self, row: TaskRow, profile: Profile) -> bool:
         """Tell whether a worker that may do a task has room for it."""
         plain = plain_candidate(self._book, row, profile.need, site_of(self._tick, row))
-        return self._opened(None).cheapest(plain) is not None
+        return not self._is_too_heavy(profile) and self._opened(None).cheapest(plain) is not None
 
     def reserve(self, row: TaskRow, one: Candidate, had: str | None) -> None:
         """Keep room for a task that found none, if others could pass it for ever."""
-        tick, reservations = self._tick, self._book.lanes[self._lane].reservations
-        if self._room is None or one.need == NOTHING or reserving.key_of(one) in reservations:
+        tick = self._tick
+        if (
+            self._room is None
+            or one.need == NOTHING
+            or not (had or reserving.may_reserve(tick, row, one, len(self._workers)))
+        ):
             return
         if one.need == ONE_SLOT and not (had or self._is_starved(row, one, self._room)):
             return
@@ -189,10 +193,10 @@ class Placer:
         """Add what depends on the task itself. Times stand in it only if they count: equal tasks share their work."""
         book, found = self._book, tuple(biases(self._tick, row))
         if self._by_site and not is_owed:
-            found += (self._allowance.full_sites(row.weight),)
+            found += tuple(self._allowance.kept_free(row.weight))
         length_s = self._length_s(seconds) if book.fleet.restraints.planned or self._has_speeds else 0.0
         is_reserved = book.peers.others or book.lanes[self._lane].reservations
-        longest_s = 0.0 if is_owed else bound_s(book.history, row) if is_reserved else math.inf
+        longest_s = 0.0 if is_owed else promised_s(book.history, row) if is_reserved else math.inf
         return Candidate(*plain[:5], self._inputs(row), length_s, longest_s, found)
 
     def _inputs(self, row: TaskRow) -> tuple[tuple[str, int], ...]:
@@ -221,12 +225,14 @@ class Placer:
         theirs = [sum(other.used.get(name, 0) for name in names) for other in book.peers.demands(now)]
         return max(theirs, default=0) > ours + bool(ours)
 
-    def _reach(self, room: FreeRoom, plain: Candidate) -> float:
-        able = sum(
-            len(cohort.members) * room.offers.places[cohort.members[0]].whole.slots
-            for _, cohort in room.offers.of(plain)
-        )
-        return able / self._slots
+    def _reach(self, room: FreeRoom, one: Candidate) -> tuple[float, int]:
+        """Return the part of the lane's slots that could do a task, and how many of them such tasks could fill."""
+        sorts = [(len(its.members), room.offers.places[its.members[0]].whole) for _, its in room.offers.of(one)]
+        slots = sum(number * whole.slots for number, whole in sorts)
+        return slots / self._slots, sum(number * whole.holds(one.need) * one.need.slots for number, whole in sorts)
+
+    def _is_too_heavy(self, profile: Profile) -> bool:
+        return bool(self._allowance.reserves) and self._allowance.is_too_heavy(profile.need.slots, profile.task_class)
 
     def _only_dedicated_are_free(self) -> bool:
         idle = sum(max(0, one.slots - self._book.used.get(one.name, 0)) for one in self._dedicated)

@@ -32,7 +32,7 @@ from warrener_services.scheduler.acts.sites import astray
 from warrener_services.scheduler.book.bands import ReadyLine
 from warrener_services.scheduler.book.expected_ends import expected_end
 from warrener_services.scheduler.book.fleet.workers import KnownWorker
-from warrener_services.scheduler.book.lines import MATCH, PAUSE, ROOM
+from warrener_services.scheduler.book.lines import PAUSE, ROOM
 from warrener_services.scheduler.book.soundness import IMPOSSIBLE, has_possible_numbers, set_aside
 from warrener_services.scheduler.tick.admin_files import tell_apart
 from warrener_services.scheduler.tick.profiles import profile_of
@@ -40,6 +40,7 @@ from warrener_services.scheduler.tick.tick import Tick
 
 MOST_STEPS = 1_000
 """How many tasks a release looks at without ordering them; the next tick goes on at once."""
+_WORK_OF_A_STEP = 5_000
 PASSED_IN_A_LINE = 200
 """How far it looks into a line for a task that is short enough to backfill, or has waited enough for locality."""
 _LONG_S = LONG.total_seconds()
@@ -52,9 +53,8 @@ def release(tick: Tick) -> None:
     for condition in {book.limits.eased.popleft(): None for _ in range(len(book.limits.eased))}:
         lines.wake(condition)
     if book.fleet.has_changed:
-        book.fleet.has_changed = False
         tell_apart(book)
-        lines.wake_all(MATCH)
+        book.fleet.has_changed = not lines.match_anew(tick.now)
     turns = []
     for lane, its in lines.lanes.items():
         if its.lines:
@@ -121,8 +121,10 @@ class _Release:
         if turn is None:
             goes_on = self._try(line, line.window.first)
         else:
-            line = min((one for one in fronts if one[1].profile.priority == turn), key=itemgetter(0))[1]
-            goes_on = self._try(line, line.window.oldest, lifted=max(waiting))
+            low = min((one for one in fronts if one[1].profile.priority == turn), key=itemgetter(0))[1]
+            if owed and not allowance.spares_reserves(low.profile.need.slots, lifted=True):
+                return self._try(line, line.window.first)
+            goes_on = self._try(low, low.window.oldest, lifted=max(waiting))
         if len(self._ordered) > before:
             self._lines.floor = self._lines.floor.after(turn, period)
         return goes_on
@@ -146,7 +148,7 @@ class _Release:
         seconds = expected_s(book.history, row)  # raises here, where the row is known, if the store has nonsense
         if had is None and not allowance.reserves and allowance.ordered >= self._credit_for(row, seconds):
             return False
-        if allowance.reserves and lifted is None and not self._spares_reserves(row, profile):
+        if allowance.reserves and not self._spares_reserves(row, profile, lifted=lifted is not None):
             allowance.ordered = max(allowance.ordered, allowance.credit.whole)
             return False
         worker: WorkerName | Unplaced | None = None
@@ -219,10 +221,10 @@ class _Release:
             return credit.free
         return credit.long if seconds is not None and seconds >= _LONG_S else credit.whole
 
-    def _spares_reserves(self, row: TaskRow, profile: Profile) -> bool:
+    def _spares_reserves(self, row: TaskRow, profile: Profile, *, lifted: bool) -> bool:
         """Tell whether a task leaves the reserved slots free; so does one that will find no place."""
         allowance = self._allowance
-        if allowance.owed(profile.task_class) or allowance.spares_reserves(row.weight):
+        if allowance.owed(profile.task_class) or allowance.spares_reserves(row.weight, lifted=lifted):
             return True
         return row.weight > 1 and not self._placer.has_room(row, profile)
 
@@ -230,8 +232,8 @@ class _Release:
         self, line: ReadyLine, row: TaskRow, profile: Profile, why: Unplaced, *, had: str | None, is_lifted: bool
     ) -> None:
         """Leave a task without a place in its line, perhaps with a reservation."""
-        self._steps += 1
         tick, one = self._tick, why.candidate
+        self._steps += 1 + (0 if line.passed else one.work * len(self._workers) // _WORK_OF_A_STEP)
         is_overdue = tick.now - (row.ready_at or tick.now) >= self._book.scheduling.file.max_pass
         if why.word == ROOM and not line.passed and (had or is_lifted or is_overdue or row.priority >= self._crowded):
             self._placer.reserve(row, one, had)

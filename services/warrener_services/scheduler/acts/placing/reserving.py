@@ -25,9 +25,15 @@ from warrener_services.scheduler.book.peers import SILENT
 from warrener_services.scheduler.tick.tick import Tick
 
 
-def key_of(one: Candidate) -> Hashable:
-    """Return the class of requirement of a task."""
-    return one.site, tuple(said.text for said in one.requires), one.belongs, one.need.gpus > 0
+def _key_of(row: TaskRow, one: Candidate) -> tuple[int, Hashable]:
+    """Return the priority of a task, and its class of requirement."""
+    return row.priority, (one.site, tuple(said.text for said in one.requires), one.belongs, one.need.gpus > 0)
+
+
+def may_reserve(tick: Tick, row: TaskRow, one: Candidate, workers: int) -> bool:
+    """Tell whether those of a task's priority and above have no reservation of its class, nor half of the workers."""
+    ahead = [alike for priority, alike in tick.book.lanes[row.lane].reservations if priority >= row.priority]
+    return _key_of(row, one)[1] not in ahead and 2 * len(ahead) < workers
 
 
 def backfills(tick: Tick, lane: Lane) -> dict[str, Backfill]:
@@ -52,7 +58,7 @@ def reserve(tick: Tick, row: TaskRow, one: Candidate, room: FreeRoom, had: str |
     ends = _ends(tick, able)
     vacancies = {name: vacancy(one.need, room.free[n], ends[name]) for name, n in able.items()}
     worker = soonest(vacancies, had)
-    reservations[key_of(one)] = Reservation(row.ref, worker, vacancies[worker], tick.now)
+    reservations[_key_of(row, one)] = Reservation(row.ref, worker, vacancies[worker], tick.now)
     tick.book.peers.has_news |= worker != had
     return True
 

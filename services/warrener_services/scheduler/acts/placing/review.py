@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from functools import lru_cache, partial
 from itertools import islice
 
-from warrener.lanes import Lane, line_of
+from warrener.lanes import Lane
 from warrener.rules.alerts import Alert, AlertKind
-from warrener.rules.placing.amounts import ONE_SLOT
-from warrener.rules.profiles import Profile, profile_text, read_profile
+from warrener.rules.placing.amounts import ONE_SLOT, Amounts
+from warrener.rules.placing.costs import misfit
+from warrener.rules.profiles import read_profile
 from warrener.runs import site_name
 from warrener.store.tasks import TaskRow
-from warrener.workflows.matching import none_matches
+from warrener.workflows.matching import MOST_WORK, none_matches
 from warrener_services.scheduler.acts.placing.candidates import bare_place, plain_candidate
 from warrener_services.scheduler.acts.portions import read_bounds
-from warrener_services.scheduler.book.lines import LIMIT, MATCH, PAUSE, RATE, blocked_on
+from warrener_services.scheduler.acts.sites import site_of
+from warrener_services.scheduler.book.book import Book
+from warrener_services.scheduler.book.lines import LIMIT, PAUSE, RATE, ROOM, blocked_on
 from warrener_services.scheduler.tick.admin_files import read_scheduling_file
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -35,33 +39,54 @@ def review(tick: Tick) -> None:
     limits.looked_at = tick.now
     read_scheduling_file(book, tick.tx)
     tick.changes.lapsed = [hold for hold in read_bounds(tick.tx, limits) if hold.until <= tick.now]
-
-    def waits(name: Lane) -> bool:
-        return (line := book.lines.get(name)) is not None and blocked_on(line) in ("", LIMIT, RATE)
-
-    limits.review(waits, tick.now - book.scheduling.file.max_pass)
-    for name, _ in limits.overdue.values():
-        book.lines.stir(name)
-    book.lines.wake_all(LIMIT, RATE, PAUSE, MATCH)
-    if (shares := book.scheduling.file.shares) is not None:
-        _exchange_charges(tick, shares.half_life.total_seconds())
+    limits.review(partial(_waits, book), partial(_has_worker, tick), tick.now - book.scheduling.file.max_pass)
+    for one in limits.overdue.values():
+        book.lines.stir(one.line)
+    book.lines.wake_all(LIMIT, RATE, PAUSE)
+    book.fleet.has_changed = True  # also by what nobody announces: free disk space, the end of a drain
+    if book.scheduling.file.shares is not None:
+        _exchange_charges(tick)
     book.matched_at = book.matched_at or tick.now
     if tick.now - book.matched_at >= _MATCHED_EVERY:
         book.matched_at = tick.now
         _tell_unmatched(tick)
 
 
-def _exchange_charges(tick: Tick, half_life_s: float) -> None:
+def _waits(book: Book, name: Lane) -> bool:
+    """Tell whether a line still wants its limits. A heavy task does so while room is made for it."""
+    line = book.lines.get(name)
+    if line is None:
+        return False
+    return blocked_on(line) in ("", LIMIT, RATE) or (blocked_on(line) == ROOM and line.profile.need != ONE_SLOT)
+
+
+def _has_worker(tick: Tick, name: Lane) -> bool:
+    line = tick.book.lines.get(name)
+    if line is None or (row := line.window.first) is None:
+        return False
+    one = plain_candidate(tick.book, row, line.profile.need, site_of(tick, row))
+    return any(misfit(one, bare_place(its, its.slots)) is None for its in tick.book.fleet.of_lane(line.lane, tick.now))
+
+
+def _exchange_charges(tick: Tick) -> None:
     """Write our charges, and read those of the others. A new scheduler lets all who wait begin alike."""
     book, charges, now = tick.book, tick.book.charges, tick.now
     if charges.saved_at is None:
         charges.known, charges.saved_at, charges.faded_at = {row[:3]: row for row in tick.tx.limits.charges()}, now, now
     if book.peers.others or now - charges.saved_at >= _SAVED_ALONE_EVERY:
         rows = tick.tx.limits.charges(charges.saved_at - _COMMITTED_WITHIN, but=book.peers.name)
-        charges.take_in(book.lines, rows, half_life_s)
-        tick.changes.charges, charges.saved_at = charges.to_save(book.peers.name, now, half_life_s), now
+        charges.take_in(book.lines, rows)
+        tick.changes.charges, charges.saved_at = charges.to_save(book.peers.name, now), now
     if now - (charges.faded_at or now) >= _FADED_EVERY:
-        charges.fade(book.lines, now, half_life_s)
+        charges.fade(book.lines, now)
+
+
+@lru_cache(maxsize=4096)
+def _subject(lane: Lane, site: str, need: Amounts, asks: str) -> str:
+    """Name tasks that ask for the same: `job, 2 GPUs, requirements 3fa9c1d2`."""
+    return ", ".join(
+        filter(None, [lane, site and f"site {site}", *need.beyond(ONE_SLOT), asks and f"requirements {asks[:8]}"])
+    )
 
 
 def _tell_unmatched(tick: Tick) -> None:
@@ -69,13 +94,13 @@ def _tell_unmatched(tick: Tick) -> None:
     book, firsts = tick.book, dict[str, TaskRow]()
     for line in book.lines:
         if (line.profile.asks or line.profile.need != ONE_SLOT) and (row := line.window.first) is not None:
-            asked = Profile(need=line.profile.need, asks=line.profile.asks)
-            firsts.setdefault(line_of(line.lane, "", row.site, profile_text(asked)), row)
-    before, book.unmatched = book.unmatched, set()
+            firsts.setdefault(_subject(line.lane, row.site, line.profile.need, line.profile.asks), row)
+    before, book.unmatched, work = book.unmatched, set(), 0
     for subject, row in islice(firsts.items(), _MOST_MATCHED):
         workers = [one for one in book.fleet.known_of(row.lane) if row.site in ("", site_name(one.site))]
         one = plain_candidate(book, row, read_profile(row.profile).need, None)
-        is_known = workers and all(worker.is_described for worker in workers)
+        work += one.work * len(workers)
+        is_known = work <= MOST_WORK and workers and all(worker.is_described for worker in workers)
         says = none_matches(one, [bare_place(worker, worker.whole) for worker in workers]) if is_known else None
         if says or (not is_known and subject in before):
             book.unmatched.add(subject)

@@ -59,3 +59,11 @@ def test_a_run_is_not_opened_again_while_its_key_is_taken(yard: Yard) -> None:
     yard.work(2)
     (done,) = yard.rig.do(lambda tx: tx.intents.interventions(first))
     assert "ask again after that" in done.problem
+
+
+def test_the_newest_runs_stay_when_several_come_at_once(yard: Yard) -> None:
+    top, runs = {"concurrency": {"key": "k", "max": 2, "when_full": "cancel_running"}}, []
+    for _ in range(2):
+        runs += [yard.submit({"a": nap(99)}, top=top) for _ in range(2)]
+        yard.work(9)
+    assert "".join(yard.rig.run(run).state[0] for run in runs) == "ccrr"

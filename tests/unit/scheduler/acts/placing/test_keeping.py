@@ -62,6 +62,53 @@ def test_light_tasks_pass_a_heavy_one_for_a_while_only(yard: Yard) -> None:
     assert 10 < yard.of(heavy)[0].at_s < 18
 
 
+def test_a_task_gets_two_limits_that_are_never_free_at_once(yard: Yard) -> None:
+    yard.apply(max_pass="5s")
+    for name in ("tape", "writer:x"):
+        yard.submit(naps(20, 4, limits=name))
+        yard.work(2)
+    both = yard.submit(naps(1, 1, limits=["tape", "writer:x"]), priority=9)
+    yard.work(20)
+    assert yard.of(both)
+
+
+def test_a_heavy_task_gets_its_room_and_a_busy_limit_at_once(yard: Yard) -> None:
+    yard.apply(max_pass="5s")
+    yard.hire("b", 1)
+    yard.submit(naps(20, 5, limits="tape", requires="worker == 'b'"))
+    yard.submit({f"t{n}": nap(10 + n % 7, requires="worker == 'a'") for n in range(99)})
+    heavy = yard.submit(naps(1, 1, weight=20, limits="tape", delay=3), priority=9)
+    yard.work(40)
+    assert yard.of(heavy)
+
+
+@pytest.mark.parametrize(
+    ("heavy", "also", "is_kept"),
+    [({}, [], True), ({"requires": "nowhere"}, [], False), ({"priority": 0}, [], False), ({}, ["writer:x"], False)],
+)
+def test_no_limit_is_kept_free_in_vain(yard: Yard, heavy: dict[str, Any], also: list[str], is_kept: bool) -> None:
+    yard.apply(max_pass="3s")
+    yard.limit("tape", 2)
+    yard.submit(naps(1, 999, limits=["tape", "writer:x"]))
+    yard.work(2)
+    yard.submit(naps(1, 1, limits=[{"name": "tape", "weight": 2}, *also], **heavy))
+    light = yard.submit(naps(9, 1, limits="tape"))
+    yard.work(15)
+    assert (len(yard.of(light)) < 9) == is_kept
+
+
+def test_a_run_that_keeps_a_limit_leaves_no_other_free_for_one_who_waits_for_its_end(yard: Yard) -> None:
+    yard.apply(max_pass="3s")
+    yard.limit("tape", 3)
+    for kept, later in [("tape", "writer:x"), ("writer:x", "tape")]:
+        yard.submit({"a": nap(12, limits={"name": kept, "keep": "run"}), "b": nap(1, needs=["a"], limits=later)})
+    yard.work(2)
+    heavy = yard.submit(naps(1, 1, limits={"name": "tape", "weight": 3}))
+    yard.submit(naps(30, 1, limits="tape"))
+    yard.work(20)
+    assert yard.of(heavy)
+
+
 @pytest.mark.parametrize("schedulers", [1, 2])
 def test_a_rate_lets_its_burst_start_and_then_its_number(schedulers: int) -> None:
     yard = Yard(schedulers)

@@ -169,3 +169,14 @@ def test_a_file_is_staged_at_the_site_that_has_it_cached(rig: Rig) -> None:
     for site in "bac":
         run = rig.submit({"in": {"stage": [{"from": "https://example.org/x", "to": "x", "sha256": site * 64}]}})
         assert rig.task(run).worker == site
+
+
+def test_very_many_requirements_without_a_match_are_not_judged_each_second() -> None:
+    yard = Yard()
+    yard.hire("a")
+    yard.submit({f"t{n}": nap(1, requires=f"rack == {n}") for n in range(600)})
+    yard.work(1)
+    assert not yard.rig.engine.book.lines.match_anew(yard.rig.now + timedelta(seconds=1))
+    yard.hire("b", has={"labels": {"rack": "7"}})
+    yard.work(4)
+    assert [one.order.task_name for one in yard.starts] == ["t7"]

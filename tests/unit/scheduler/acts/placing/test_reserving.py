@@ -104,3 +104,44 @@ def test_schedulers_share_workers_that_the_tasks_of_both_require() -> None:
     yard.work(60)
     starts = Counter(shard_of(one.order.run) % 2 for run in runs for one in yard.of(run))
     assert min(starts[0], starts[1]) >= 25
+
+
+def test_a_mere_expectation_fills_no_reserved_room(yard: Yard) -> None:
+    yard.submit({"heavy": nap(1, weight=4)})
+    yard.submit({"liar": nap(999, expect=1)})
+    yard.work(32)
+    assert names(yard) == ["heavy", "liar"]
+
+
+def test_reservations_leave_half_of_the_workers_and_a_higher_priority_gets_its_own() -> None:
+    yard = Yard()
+    for name in "abcd":
+        yard.hire(name)
+        yard.submit(naps(1, 999, requires=f"worker == '{name}'"))
+    yard.submit({f"t{n}": nap(1, weight=4, requires=f"slots > {n}") for n in range(4)}, priority=0)
+    yard.work(2)
+    assert len(stated(yard)) == 2
+    yard.submit(naps(1, 1, weight=4, requires="slots > 0"), priority=9)
+    yard.work(2)
+    assert len(stated(yard)) == 3
+
+
+def test_a_scheduler_asks_for_no_more_slots_than_its_tasks_could_fill() -> None:
+    yard = Yard(2)
+    for rig, tasks in zip(yard.rigs, (naps(99, 999, resources={"gpus": 1}), naps(30, 999)), strict=True):
+        while shard_of(run := yard.submit(tasks)) not in rig.epochs:
+            yard.wish(run, "cancel")
+    yard.work(3)
+    yard.hire("a", 16, has={"gpus": 1})
+    yard.work(9)
+    assert len(yard.running) >= 14
+
+
+def test_the_resources_of_a_job_count_that_an_earlier_release_has_ordered(yard: Yard) -> None:
+    with yard.rig._database.begin() as connection:
+        connection.exec_driver_sql("UPDATE tasks SET lane = 'job'")
+    yard.rig.crash()
+    yard.beat()
+    yard.submit(naps(1, 1, resources={"gpus": 1}))
+    yard.work(3)
+    assert names(yard) == []

@@ -72,6 +72,27 @@ def test_an_owner_who_comes_late_has_saved_up_nothing(was_paused: bool) -> None:
     assert slot_seconds(yard, since_s)["bob"] == pytest.approx(0.5, abs=0.06)
 
 
+def test_a_huge_expectation_of_one_owner_is_not_charged_to_the_next_one() -> None:
+    yard = Yard(shares={})
+    yard.hire("a", 2)
+    yard.submit(naps(2, 2, expect="300d"), "eve")
+    for owner in ("eve", "ada"):
+        yard.submit(naps(40, 2), owner)
+    yard.work(30)
+    assert slot_seconds(yard)["ada"] > 0.4
+
+
+def test_a_newcomer_does_not_begin_as_far_behind_as_an_owner_with_a_narrow_limit() -> None:
+    yard = Yard(shares={})
+    yard.limit("tape", 1)
+    yard.hire("a", 6)
+    slow, _ = yard.submit(naps(40, 3, limits="tape"), "ada"), yard.submit(naps(200, 2), "bob")
+    yard.work(40, lambda: yard.now_s > 30 and yard.starts[-1].order.run == slow)
+    yard.submit(naps(60, 2), "eve")
+    yard.work(16)
+    assert slot_seconds(yard, yard.now_s - 12)["bob"] > 0.3
+
+
 def test_shares_hold_for_tasks_that_waited_before_there_were_any() -> None:
     yard = Yard()
     yard.submit(naps(1500, 1), "ada")
@@ -108,6 +129,25 @@ def test_slots_are_reserved_at_each_site() -> None:
     urgent = yard.submit(naps(1, 99), top={"site": "east", "class": "urgent"})
     yard.work(2)
     assert yard.of(urgent)
+    next(iter(yard.running)).ends_s = 0
+    yard.work(2)
+    assert len(yard.running) == 4, "a reserve that is in use keeps nothing else free"
+
+
+@pytest.mark.parametrize("taker", ["the floor", "the heaviest", "all, beside a dedicated worker"])
+def test_nobody_takes_strictly_reserved_slots(taker: str) -> None:
+    yard = Yard(classes={"urgent": {"reserve": {"job": 3, "strict": True}}})
+    if taker == "the floor":
+        yard.submit(naps(4, 999), priority=7)
+        yard.submit(naps(30, 1), priority=6)
+    if "dedicated" in taker:
+        yard.hire("d", dedicated=["owner=ada"])
+    yard.submit(naps(9, 999, weight={"the floor": 4, "the heaviest": 8}.get(taker, 1)), priority=1)
+    yard.hire("a", 8)
+    yard.work(25)
+    urgent = yard.submit(naps(3, 99), task_class="urgent")
+    yard.work(3)
+    assert len(yard.of(urgent)) == 3
 
 
 def test_lent_slots_are_used_by_others_and_come_back_as_their_tasks_end() -> None:
