@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 
-from databases import DAY, NOW, RUN, Open, add, task_row
+from databases import DAY, NOW, RUN, Open, add, run_row, task_row
+from warrener.lanes import Lane
 from warrener.rules.limits import Portion
 from warrener.states import State
-from warrener.store import Store, Transaction
-from warrener.store.limits import Holder, LimitRow, Standing
+from warrener.store import Changes, Store, Transaction
+from warrener.store.limits import WHOLE_RUN, Bucket, Charge, Hold, Holder, KeptLimit, LimitRow, Standing
 
 
 async def test_a_limit_takes_the_place_of_the_one_before(store: Store) -> None:
@@ -64,3 +65,44 @@ async def test_transactions_that_wait_for_their_turn_miss_no_change_of_a_portion
     await store.transact(lambda tx: tx.limits.keep("a", {"x": Portion(1, 0, 0, 0)}))
     await asyncio.gather(*(one.transact(take_one) for one in (store, opened()) for _ in range(10)))
     assert await store.read(lambda tx: tx.limits.of("a")) == {"x": Portion(21, 0, 0, 0)}
+
+
+async def test_kept_limits_and_holds_come_and_go(store: Store) -> None:
+    kept, hold = KeptLimit(RUN, WHOLE_RUN, "tape", 2, 1, NOW), Hold("h", "tape", 1, "anna", "", NOW, NOW + DAY)
+    await store.transact(lambda tx: tx.write(Changes(kept=[kept])))
+    await store.transact(lambda tx: tx.limits.hold(hold))
+    assert await store.read(lambda tx: (tx.limits.kept([1]), tx.limits.kept([2]))) == ([kept], [])
+    await store.transact(lambda tx: tx.write(Changes(lapsed=[hold._replace(until=NOW)])))
+    assert await store.read(lambda tx: tx.limits.holds()) == [hold], "it was renewed meanwhile"
+    await store.transact(lambda tx: tx.write(Changes(given_back=[kept[:3]], lapsed=[hold])))
+    assert await store.read(lambda tx: (tx.limits.kept(), tx.limits.holds())) == ([], [])
+
+
+async def test_buckets_and_charges_are_replaced_and_forgotten(store: Store) -> None:
+    bucket, charge = Bucket("api", 0.5, NOW, NOW + DAY), Charge(Lane("job"), "ada", "a", 1e9 + 0.25, NOW)
+    for _ in range(2):
+        await store.transact(lambda tx: tx.limits.keep_buckets([bucket]))
+        await store.transact(lambda tx: tx.write(Changes(charges=[charge])))
+    assert await store.read(lambda tx: tx.limits.buckets(["api", "other"])) == {"api": bucket}
+    assert await store.read(lambda tx: (tx.limits.charges(NOW - DAY), tx.limits.charges(but="a"))) == ([charge], [])
+    await store.transact(lambda tx: tx.limits.forget(NOW + 2 * DAY, NOW + DAY))
+    assert await store.read(lambda tx: (tx.limits.buckets(["api"]), tx.limits.charges())) == ({}, [])
+
+
+async def test_runs_are_found_by_their_key_of_concurrency(store: Store) -> None:
+    rows = [
+        run_row(f"k{n}", concurrency="p/x", blocked=blocked, accepted_at=NOW + n * DAY)
+        for n, blocked in enumerate((False, True, None, True))
+    ]
+    await store.transact(lambda tx: tx.write(Changes(new_runs=[*rows, run_row()])))
+    assert {run.key for run in await store.read(lambda tx: tx.runs.concurrent("p/x", 1))} == {"k0", "k1", "k2"}
+    assert await store.read(lambda tx: tx.runs.open_by_owner()) == {"me": 5}
+
+
+async def test_tasks_are_found_by_their_turn_and_by_their_workers(store: Store) -> None:
+    ready = [task_row(RUN, n, level=5 - n) for n in range(3)]
+    done = task_row(RUN, 3, state=State.SUCCEEDED, worker="a", policy='{"together":{"by":"host"}}')
+    await add(store, *ready, done, task_row(RUN, 4, state=State.RUNNING, worker="a"))
+    assert await store.read(lambda tx: [tx.tasks.ahead(row, 9) for row in ready]) == [2, 1, 0]
+    assert await store.read(lambda tx: tx.tasks.first_together(RUN)) == "a"
+    assert [row.n for row in await store.read(lambda tx: tx.tasks.at_workers(["a"]))] == [4]
