@@ -48,7 +48,7 @@ def test_jobs_get_gpus_of_their_own_and_the_next_one_knows_its_bound(terminal: T
     run = terminal.submits("train.yaml").split()[0]
     until_now(lambda: seen.exists() and sorted(seen.read_text().split()) == ["4", "7"])
     until_now(lambda: "is reserved for it, and it starts by" in terminal.gets("why", run, "--json"))
-    assert "1 matches and is full; first free by" in terminal.gets("why", run, "--json")
+    assert "1 matches and has no room for 1 GPU; first free by" in terminal.gets("why", run, "--json")
     go.touch()
     assert "succeeded" in terminal.gets("status", run, "--watch")
 
@@ -61,6 +61,8 @@ def test_an_impossible_requirement_is_said_at_once(terminal: Terminal, folder: P
     assert (refused.returncode, taken.returncode) == (2, 0)
     assert says in refused.stderr
     assert says in taken.stderr
+    assert " now " not in terminal.gets("plan", "one.yaml")
+    assert "rack is defined" in terminal.types("submit", write(folder, "spread: {by: rack, max: 1}"), "--strict").stderr
     assert "no known worker could ever do it" in terminal.gets("why", taken.stdout.split()[0], "--json")
 
 
@@ -80,6 +82,7 @@ def test_a_person_holds_a_limit_that_a_scheduler_had(terminal: Terminal, folder:
     terminal.gets("limits", "set", "tape", "1", "--rate", "5/1s")
     terminal.gets("submit", write(folder, "limits: tape"), "--watch")
     hold = terminal.gets("limits", "hold", "tape", "--for", "2h").strip()
+    assert "the limit tape has no room now" in terminal.gets("plan", "one.yaml")
     assert "cannot be held" in terminal.types("limits", "hold", "tape", "--for", "1h").stderr
     run = terminal.submits("one.yaml").split()[0]
     until_now(lambda: "1 of 1 of its limit tape are taken" in terminal.gets("why", run, "--json"))

@@ -102,8 +102,8 @@ class AsyncClient(AsyncCalling, AsyncDeploymentQuestions, AsyncPages):
         """Submit a workflow (built, a mapping, or the path of a YAML file); returns when its run is committed.
 
         The same owner (default: the user's name) and key give the same run. While the gateway takes no more,
-        this waits and tries again. Runs of a workflow that are submitted at the same time share requests. Raises
-        InvalidWorkflow, GatewayUnavailable, Overloaded.
+        this waits and tries again. Runs of a workflow that are submitted at the same time share requests. `more`
+        are further fields of `RunAsked`, such as `task_class`. Raises InvalidWorkflow, GatewayUnavailable, Overloaded.
         """
         one = requests.one_run(
             params, key=key, priority=priority, logical_time=logical_time, tags=tags, note=note, rescue=rescue, **more

@@ -141,6 +141,7 @@ class LimitView(View):
     burst: Number | None = None
     used: Number = 0
     waiting: Number = Field(default=0, description="How many ready tasks name it; those with room for them included.")
+    too_heavy: Number = Field(default=0, description="How many of them take more than the whole limit.")
     by: Text = ""
     reason: Text = ""
     at: Instant | None = None

@@ -31,7 +31,7 @@ class SchedulingView(FileView):
 
 
 class PlannedTask(View):
-    """A task as it would run. Times are seconds from now if nothing else ran; null: a run time is unknown."""
+    """A task as it would run. Times are seconds from now if nothing else ran; null if they are unknown."""
 
     name: Text
     task_class: Text = ""

@@ -246,9 +246,9 @@ def judge_groups(groups: ControlGroups | None) -> Finding:
     if groups is None:
         says = (
             "no control group: `memory` bounds each process of a job by itself, `disk` each file; `cpus` and `gpus` are"
-            " advice. docs/operating/resources.md says how to change that"
+            " counted, but not enforced. docs/operating/resources.md says how to change that"
         )
         return unused("resources", says)
-    held, advice = ("memory and cores", "`gpus`") if "cpu" in groups.folders else ("memory", "`cpus` and `gpus`")
+    held, counted = ("memory and cores", "`gpus`") if "cpu" in groups.folders else ("memory", "`cpus` and `gpus`")
     says = f"control groups (version {groups.version}) hold jobs to their {held}, and `disk` bounds each file"
-    return well("resources", f"{says}; advice: {advice}")
+    return well("resources", f"{says}; counted, but not enforced: {counted}")

@@ -100,6 +100,8 @@ def set_limit(
         return
     if most is not None:
         say(f"At most {most} of {name} go on at a time; {done.used} do now.")
+    if most and done.too_heavy:
+        say(f"That is too little for {done.too_heavy:,} of the ready tasks: they wait until it is raised.")
     if rate is not None:
         say(f"Tasks with {name} start at a rate of {done.rate}, and {done.burst} at once.")
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -11,7 +12,7 @@ from warrener_services.cli.options import COURTESY, AsJson
 
 if TYPE_CHECKING:
     from warrener.client.views.scheduling import SchedulingView
-    from warrener.workflows.scheduling_file.scheduling import ClassFields
+    from warrener.workflows.scheduling_file.scheduling import ClassFields, Scheduling
 
 _EPILOG = r"""
 [bold]A scheduling file[/bold]
@@ -91,8 +92,10 @@ def _show(found: SchedulingView) -> None:
     from warrener_services.cli.screen import ago, say, say_aside, show_table
 
     file = read_scheduling(found.file)
-    headings = ("CLASS", "PRIORITY", "GRACE", "RETRIES", "RESERVED", "ALLOWED")
-    show_table(headings, [(name, *_cells(fields)) for name, fields in file.classes.items()])
+    headings = ("CLASS", "PRIORITY", "AT MOST", "GRACE", "RETRIES", "RESERVED", "ALLOWED")
+    show_table(headings, [(name, *_cells(fields, file.max_priority(name))) for name, fields in file.classes.items()])
+    if lines := [*_settings(file)]:
+        say("\n".join(["", *lines]))
     if found.shares and file.shares is not None:
         numbers = ("SLOT-SECONDS", "USED", "SHARE")
         rows = [(one.lane, one.key, f"{one.slot_s:,.0f}", f"{one.used:.0%}", f"{one.due:.0%}") for one in found.shares]
@@ -107,13 +110,28 @@ def _show(found: SchedulingView) -> None:
         say_aside(COURTESY)
 
 
-def _cells(fields: ClassFields) -> tuple[str, ...]:
+def _settings(file: Scheduling) -> Iterator[str]:
+    """Yield a line for each rule and quota, and one for the shares."""
+    for rule in file.rules:
+        yield f"rule: when {rule.when}: {_given({'class': rule.task_class or None, 'priority': rule.priority})}"
+    for owner, quota in file.quotas.items():
+        yield f"quota of {owner}: {_given(dict(quota))}"
+    if file.shares is not None:
+        yield f"shares by {file.shares.by}: {_given(file.shares.weights) or 'all alike'}"
+
+
+def _given(fields: Mapping[str, object]) -> str:
+    return ", ".join(f"{name} {value}".removesuffix(".0") for name, value in fields.items() if value is not None)
+
+
+def _cells(fields: ClassFields, max_priority: int) -> tuple[str, ...]:
     from warrener.rules.retries import duration_text
 
     reserve, allow = fields.reserve, fields.allow
     slots = [] if reserve is None else [f"{number} {lane}" for lane, number in reserve.slots.items()]
     return (
         "" if fields.priority is None else str(fields.priority),
+        str(max_priority),
         "" if fields.grace is None else duration_text(fields.grace.total_seconds()),
         "" if fields.retry is None else str(fields.retry.count),
         ", ".join([*slots, *(word for word in ("strict", "lend") if getattr(reserve, word, False))]),

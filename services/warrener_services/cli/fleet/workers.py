@@ -168,15 +168,13 @@ def _facts(worker: WorkerView, member: MemberView | None) -> Iterable[tuple[str,
         load = "" if tag.load is None else f", load {tag.load:.1f}"
         yield "tag", f"{tag.state}, {tag.free} free of {tag.slots}{load}"
     if (has := worker.attributes) is not None:
-        yield "cores", str(has.cores)
+        system, _, arch = has.platform.partition(" ")  # all by the names that requirements use
+        yield from (("os", system.lower()), ("arch", arch), ("cpus", str(has.cores)))
         yield "memory", f"{has.memory_mib / 1024:.1f} GiB"
-        yield (
-            "GPUs",
-            f"{has.gpus} {has.gpu_model}, {has.gpu_memory_mib / 1024:.0f} GiB" if has.gpu_model else str(has.gpus),
-        )
+        yield from (("gpu.count", str(has.gpus)), ("gpu.model", has.gpu_model))
+        yield "gpu.memory", f"{has.gpu_memory_mib / 1024:.0f} GiB" if has.gpu_memory_mib else ""
         yield "disk", f"{has.disk_mib / 1024:,.0f} GiB" if has.disk_mib else ""
-        yield "version", f"{has.warrener}, build {has.build}" if has.build else has.warrener
-        yield "system", f"{has.platform}, Python {has.python}"
+        yield from (("warrener", has.warrener), ("build", has.build), ("python", has.python))
         yield "software", " ".join(has.software)
         yield "labels", " ".join(f"{name}={value}" if value else name for name, value in sorted(has.labels.items()))
         yield "targets", " ".join(has.targets)

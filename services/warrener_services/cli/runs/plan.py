@@ -18,6 +18,7 @@ _EPILOG = """\
   warrener plan train.yaml -p epochs=40 --class batch
 
 START and END count from now, as if nothing else ran; they come from `expect`, or from earlier runs.
+They are unknown for a task that is paused, or lacks a worker or a limit.
 """
 
 

@@ -45,7 +45,7 @@ async def drain(what: Drained, name: TheName, asked: DrainAsked, gateway: TheGat
     if name not in known:
         lists = _LISTED_BY.get(what, "workers")
         raise NotFound(
-            f"no {what} {printable(name)!r} was heard{meant(name, known)}; `warrener {lists}` shows what is there"
+            f"no {what} {printable(name)!r} is known{meant(name, known)}; `warrener {lists}` shows what is there"
         )
     wanted = Drain(what, name, asked.by, asked.reason, gateway.clock.now(), asked.begins_at, asked.ends_at)
     if asked.ends_at is not None and asked.ends_at <= max(wanted.at, asked.begins_at or wanted.at):

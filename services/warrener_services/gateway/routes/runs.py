@@ -227,6 +227,9 @@ async def why_of_run(run: TheRun, gateway: TheGateway) -> WaitingPage:
         ]
         others = tx.runs.concurrent(row.concurrency, LIMIT) if row.concurrency and row.blocked else ()
         says = why_run(row, len(unfinished), now, goes_on=goes_on(tx, row), others=others)
+        if row.state == RunState.CANCELLED:
+            reasons = [one.reason for one in tx.intents.interventions(row.id) if one.what == "cancel" and one.reason]
+            says += f" The reason: {reasons[-1]}." if reasons else ""
         return WaitingPage(run=row.id, state=row.state, why=says, tasks=sentences)
 
     return await gateway.read(look)

@@ -62,12 +62,15 @@ def why(  # noqa: PLR0911, PLR0917 - a sentence for each state
         case State.READY:
             if outlook is not None and (paused := outlook.paused(names_of_task(task, run.owner))):
                 return f"It is ready{_since_ready(task, now)}, but {paused}."
-            taken = full(limits or {}, task)
+            taken, rates = full(limits or {}, task), rated(limits or {}, task)
             placement = None if outlook is None or taken else outlook.placement(task, run)
+            if not (taken or placement) and any(_serves(one, task.lane) and one.free for one in workers):
+                taken, rates = rates, ""
             ready = (
                 _limited(task, taken, now) if taken else _ready(task, run, upstream, workers, now, deaths, placement)
             )
-            ready += rated(limits or {}, task) + ("" if outlook is None else outlook.standing(task, run))
+            ready += f" Besides, {rates}." if rates else ""
+            ready += "" if outlook is None else outlook.standing(task, run)
             return ready + (_stranded(task, run, workers, around.remake) or remade)
         case State.ORDERED:
             return _ordered(task, now)

@@ -28,16 +28,19 @@ def limit_views(tx: Transaction) -> list[LimitView]:
     used = taken((one for one in standing if one.in_flight), tx.limits.kept())
     for hold in tx.limits.holds():
         used[hold.name] += hold.weight
-    waiting: Counter[str] = Counter()
+    waiting, too_heavy = Counter[str](), Counter[str]()
     for one in standing:
-        waiting.update({use.name: one.tasks for use in uses_of(limits_in(one.line)) if not one.in_flight})
+        for name, weight, _ in () if one.in_flight else uses_of(limits_in(one.line)):
+            waiting[name] += one.tasks
+            too_heavy[name] += one.tasks * (weight > (bound_of(name, bounds) or 0))
     found = []
     for name in sorted(rows.keys() | used.keys() | waiting.keys()):
         row = rows.get(name)
         about: dict[str, Any] = {} if row is None else {"by": row.by, "reason": row.reason, "at": row.at}
         if (its := entry_of(name, rows)) is not None and its.rate is not None:
             about |= {"rate": str(its.rate), "burst": its.rate.burst}
-        found.append(LimitView(name=name, most=bound_of(name, bounds), used=used[name], waiting=waiting[name], **about))
+        about |= {"used": used[name], "waiting": waiting[name], "too_heavy": too_heavy[name]}
+        found.append(LimitView(name=name, most=bound_of(name, bounds), **about))
     return found
 
 
@@ -77,9 +80,9 @@ def hold_views(tx: Transaction, name: str) -> list[HoldView]:
 
 
 def rated(views: Mapping[str, LimitView], task: TaskRow) -> str:
-    """Name the rates of a task in further sentences."""
+    """Name the rates of a task; empty without any."""
     known = (views[use.name] for use in uses_of(task.limits) if use.name in views)
-    return "".join(f" Its limit {one.name} lets tasks start at a rate of {one.rate}." for one in known if one.rate)
+    return " and ".join(f"its limit {one.name} lets tasks start at a rate of {one.rate}" for one in known if one.rate)
 
 
 def full(views: Mapping[str, LimitView], task: TaskRow) -> str | None:
@@ -93,7 +96,9 @@ def full(views: Mapping[str, LimitView], task: TaskRow) -> str | None:
         if weight > view.most:
             return f"it takes {weight} of its limit {name}, which is {view.most}: `warrener limits set {name} {weight}`"
         if view.used + weight > view.most:
-            says = f"{view.used} of {view.most} of its limit {name} are taken"
+            says = f"{view.used} of {view.most} of its limit {name} are taken" + f", and it needs {weight}" * (
+                weight > 1
+            )
             return f"{says}: `warrener limits show {name}` names who has them"
     return None
 

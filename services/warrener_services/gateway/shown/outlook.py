@@ -98,7 +98,8 @@ class Outlook:
             return None
         if says := none_matches(one, places):
             return f"no known worker could ever do it; {says}. It starts once such a worker comes"
-        return "; ".join([self.counted(task.lane, one), *kept])
+        rounds = [f"the last placement was by {method}" for method in sorted(self._methods(task.lane))]
+        return "; ".join([self.counted(task.lane, one), *kept, *rounds[:1]])
 
     def standing(self, task: TaskRow, run: RunRow) -> str:
         """Say in further sentences where a ready task stands in its line, and how its share is used."""
@@ -107,11 +108,15 @@ class Outlook:
         return says + (f" {share}." if (share := self.share(task.lane, run)) else "")
 
     def share(self, lane: Lane, run: RunRow) -> str:
-        """Say how much of a lane the share of a run has used; empty without shares, or without any use."""
+        """Say how much of a lane the share of a run has used; empty without shares, or if nobody else has used any."""
         one = self._shares.get((lane, getattr(run, self.file.shares.by))) if self.file.shares else None
-        return (
-            "" if one is None else f"Of {lane}, {one.key} used {one.used:.0%} of late, and has a share of {one.due:.0%}"
-        )
+        if one is None or one.due == 1:
+            return ""
+        return f"Of {lane}, {one.key} used {one.used:.0%} of late, and has a share of {one.due:.0%}"
+
+    def _methods(self, lane: Lane) -> set[str]:
+        """Return how schedulers have placed the tasks of a lane in their last rounds."""
+        return {its.lanes[lane].method for _, its in self._roll.demands(self.now) if lane in its.lanes} - {""}
 
     def best(self, lane: Lane, one: Candidate) -> tuple[str, dict[str, int]]:
         """Return the cheapest living worker for a task, with the terms of its cost; an empty name without one."""
@@ -131,6 +136,8 @@ class Outlook:
             counted.append(f"only {listed(away)}, could do it")
         elif up:
             full = "is full" if len(up) == 1 else "are full"
+            if lacks := next(filter(None, (one.need.beyond(place.free) for place in up if place.free.slots > 0)), None):
+                full = f"{'has' if len(up) == 1 else 'have'} no room for {lacks[0]}"
             state = f"{len(free):,} {'has' if len(free) == 1 else 'have'} room" if free else full
             counted += [f"{len(matching) - len(up):,} away or drained"] * (len(up) < len(matching))
             counted.append(f"{len(up):,} match{'es' * (len(up) == 1)} and {state}")

@@ -7,22 +7,24 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import timedelta
 from functools import cache
+from itertools import chain
 from operator import itemgetter
 from typing import Any
 
+from warrener.client.views.fleet import LimitView
 from warrener.client.views.scheduling import PlannedTask, PlanView
 from warrener.kinds import WITHOUT_WORKERS, Kind
 from warrener.lanes import Lane, lane_in, limits_in
 from warrener.rules.behind import successors_of
-from warrener.rules.limits import RUN, bound_of, entry_of, uses_of
+from warrener.rules.limits import ATTEMPT, RUN, entry_of, uses_of
 from warrener.rules.placing.cached import cache_keys
 from warrener.rules.upward_rank import upward_ranks
-from warrener.store.limits import bounds_in
 from warrener.store.runs import RunRow
 from warrener.workflows.definition import Definition
 from warrener.workflows.matching import planned_candidate
 from warrener.workflows.planning import Plan, TaskPlan
 from warrener.workflows.scheduling_file.door import fullness
+from warrener_services.gateway.shown.limits import limit_views
 from warrener_services.gateway.shown.outlook import Outlook
 from warrener_services.gateway.shown.wording import listed, span
 
@@ -33,27 +35,33 @@ _MOST_ATTEMPTS = 10**9
 def plan_view(outlook: Outlook, definition: Definition, plan: Plan, run: RunRow, warnings: Sequence[str]) -> PlanView:
     """Show how a run would go."""
     lengths_s = [_length_s(task, outlook.means_s(plan.name)) for task in plan.tasks]
+    shown, limits = plan.tasks[:_SHOWN], {one.name: one for one in limit_views(outlook.tx)}
+    placed = [_placed(outlook, task, run, lengths_s[task.n]) for task in shown]
+    hindrances = [[*_hindrances(outlook, task, run, limits)] for task in shown]
+    stopped = {task.n for task in shown if hindrances[task.n] or placed[task.n].get("best") == ""}
     # The longest path from the beginning is the upward rank of the reversed graph.
-    ends_s = upward_ranks(successors_of([task.needs for task in plan.tasks]), lengths_s)
+    graph = successors_of([task.needs for task in plan.tasks])
+    ends_s = upward_ranks(graph, [math.inf if n in stopped else seconds for n, seconds in enumerate(lengths_s)])
     within: Callable[[str], int] = cache(
         lambda name: max(_attempts(task, within) for task in definition.children[name].written)
     )
     tasks = [
         PlannedTask(
-            name=task.name, task_class=task.policy.task_class, priority=task.priority, limits=limits_in(task.lane),
-            start_s=_known(max([ends_s[n] for n in task.needs], default=0.0)), end_s=_known(ends_s[task.n]),
-            attempts=_attempts(task, within), **_placed(outlook, task, run, lengths_s[task.n]),
+            name=task.name, task_class=task.policy.task_class, priority=task.priority, limits=_limits(task),
+            start_s=None if task.n in stopped else _known(max([ends_s[n] for n in task.needs], default=0.0)),
+            end_s=_known(ends_s[task.n]), attempts=_attempts(task, within), **placed[task.n],
         )
-        for task in plan.tasks[:_SHOWN]
+        for task in shown
     ]  # fmt: skip
     if unknown := [task.name for task in plan.tasks if lengths_s[task.n] == math.inf]:
         bound = f"Its time is unknown: there is neither `expect` nor a history for {listed(unknown)}."
     else:
         seconds, reason = max(
-            [(max(ends_s), "its longest path"), *_bounds(outlook, plan, lengths_s)], key=itemgetter(0)
+            [(max(upward_ranks(graph, lengths_s)), "its longest path"), *_bounds(outlook, plan, lengths_s)],
+            key=itemgetter(0),
         )
         bound = f"It takes at least {span(timedelta(seconds=min(seconds, 1e12)))}, because of {reason}."
-    told = list(dict.fromkeys((*warnings, *_warnings(outlook, plan, run))))[:_SHOWN]
+    told = list(dict.fromkeys((*warnings, *chain(*hindrances), *_warnings(outlook, plan, run))))[:_SHOWN]
     return PlanView(workflow=plan.name, tasks=tasks, left_out=len(plan.tasks) - len(tasks), bound=bound, warnings=told)
 
 
@@ -61,6 +69,13 @@ def _length_s(task: TaskPlan, means_s: Mapping[str, float]) -> float:
     if task.policy.expect_s is not None:
         return task.policy.expect_s
     return 0.0 if task.kind is Kind.SWITCH else means_s.get(task.name, math.inf)
+
+
+def _limits(task: TaskPlan) -> str:
+    return ", ".join(
+        f"{weight} of " * (weight > 1) + name + f" (kept by the {keep})" * (keep != ATTEMPT)
+        for name, weight, keep in uses_of(limits_in(task.lane))
+    )
 
 
 def _known(seconds: float) -> float | None:
@@ -107,19 +122,25 @@ def _bounds(outlook: Outlook, plan: Plan, lengths_s: Sequence[float]) -> Iterato
             yield (starts[name] - row.rate.burst) * row.rate.per_s / row.rate.starts, f"the rate of {name}, {row.rate}"
 
 
+def _hindrances(outlook: Outlook, task: TaskPlan, run: RunRow, limits: Mapping[str, LimitView]) -> Iterator[str]:
+    """Yield what would keep a task from starting now, besides its workers."""
+    uses = uses_of(limits_in(task.lane))
+    names = {"workflow": run.workflow, "class": task.policy.task_class, "kind": task.kind, "owner": run.owner}
+    if paused := outlook.paused([*names.items(), ("project", run.project), *(("limit", use.name) for use in uses)]):
+        yield paused
+    for name, weight, _ in uses:
+        if (view := entry_of(name, limits)) is not None and view.used + weight > (view.most or 0):
+            yield f"the limit {name} has no room now: {view.used:,} of {view.most or 0:,} are taken"
+
+
 def _warnings(outlook: Outlook, plan: Plan, run: RunRow) -> Iterator[str]:
     """Yield what may hold a run up beside its own work."""
-    bounds = bounds_in(outlook.tx.limits)
-    for line, kind, task_class in sorted({(task.lane, task.kind, task.policy.task_class) for task in plan.tasks}):
-        lane, limits = lane_in(line), [use.name for use in uses_of(limits_in(line))]
-        names = {"workflow": plan.name, "class": task_class, "kind": kind, "owner": run.owner, "project": run.project}
-        yield from filter(
-            None, [outlook.paused([*names.items(), *(("limit", one) for one in limits)]), outlook.share(lane, run)]
-        )
-        yield from (f"the limit {name} is 0" for name in limits if bound_of(name, bounds) == 0)
+    for lane in sorted({lane_in(task.lane) for task in plan.tasks}):
+        if share := outlook.share(lane, run):
+            yield share
         for name, reserve in outlook.file.reserves.get(lane, {}).items():
             if reserve.strict:
                 yield f"no floor holds in the slots of {lane} that the class {name} has reserved strictly"
     others = outlook.tx.runs.concurrent(run.concurrency, run.most_runs or 1) if run.concurrency else ()
     if len(others) >= (run.most_runs or 1):
-        yield f"{fullness(run, others)} (when_full: {run.when_full})"
+        yield f"{fullness(run, [one for one in others if not one.blocked])} (when_full: {run.when_full})"

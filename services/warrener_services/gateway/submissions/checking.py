@@ -132,10 +132,15 @@ def _misfits(plan: Plan, files: AdminFiles, choosy: list[TaskPlan] | None) -> Se
     except InvalidWorkflow as error:
         return error.problems
     if choosy is not None:
-        some = (one for one in reversed(tasks) if one.policy.requires or one.weight > 1 or "resources" in one.section)
-        different = {(one.lane, one.policy.requires, need_of(one.weight, one.section)): one for one in some}
+        some = filter(_is_choosy, reversed(tasks))
+        different = {(one.lane, one.policy_text, need_of(one.weight, one.section)): one for one in some}
         choosy += islice(reversed(different.values()), _MOST_CHOOSY)
     return ()
+
+
+def _is_choosy(task: TaskPlan) -> bool:
+    policy = task.policy
+    return bool(policy.requires or policy.spread or policy.together or task.weight > 1 or "resources" in task.section)
 
 
 def _definition(workflow: dict[str, object] | str) -> Definition:

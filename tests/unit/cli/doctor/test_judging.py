@@ -174,7 +174,7 @@ def test_keys_and_secrets_that_others_can_read_are_a_fault(tmp_path: Path) -> No
             Condition.WELL,
             "(version 1) hold jobs to their memory and cores",
         ),
-        (ControlGroups({"memory": Path("/m")}, 2), Condition.WELL, "advice: `cpus` and `gpus`"),
+        (ControlGroups({"memory": Path("/m")}, 2), Condition.WELL, "not enforced: `cpus` and `gpus`"),
     ],
 )
 def test_it_says_how_far_jobs_are_held_to_their_resources(groups, health, says) -> None:  # type: ignore[no-untyped-def]
