@@ -33,39 +33,37 @@ MAX_BUNDLE_BYTES = 512 * 1024
 
 
 def send_all(tick: Tick, ordered: Sequence[tuple[TaskRow, float | None]], lane: Lane, workers: int) -> None:
-    """Send the orders of a release, each with its expected run time. Those for one worker, and long ones, go alone."""
-    for row, _ in ordered:
-        if row.worker is not None:  # a heavy order that nobody wants any more must not keep its worker waiting
-            tick.doing = row.ref
+    """Send the orders of a release in their turn, each with its expected run time; light calls follow in bundles."""
+    light: dict[bool, list[TaskRow]] = {False: [], True: []}
+    are_known, long_s = True, LONG.total_seconds()
+    for row, seconds in ordered:
+        if _is_light(row) and row.level != TOP and not row.templated and (seconds is None or seconds < long_s):
+            light[not row.limits or is_direct(row, tick.book.limits)].append(row)
+            are_known = are_known and seconds is not None
+            continue
+        tick.doing = row.ref
+        if row.worker is None:
+            send(tick, [row], lane)
+        else:  # a heavy order that nobody wants any more must not keep its worker waiting
             send(tick, [row], lanes.of_worker(row.worker), lives=tick.terms.order_timeout if row.weight > 1 else None)
     tick.doing = None
-    light, are_known, long_s = [], True, LONG.total_seconds()
-    for row, seconds in ordered:
-        if row.worker is None and seconds is not None and seconds >= long_s:
-            send(tick, [row], lane)
-        elif row.worker is None:
-            light.append(row)
-            are_known = are_known and seconds is not None
-    for bundle in bundles(tick.book, light, lane, workers, are_known=are_known):
-        send(tick, bundle, lane)
+    for alike in filter(None, light.values()):
+        for bundle in _bundles(tick.book, alike, lane, workers, are_known=are_known):
+            send(tick, bundle, lane)
 
 
 def is_direct(row: TaskRow, limits: OwnPortions) -> bool:
     """Tell whether a worker may start this task without a claim."""
-    if (row.limits and limits.are_strict(row.limits)) or row.weight != 1 or row.worker is not None:
-        return False
-    return row.kind == Kind.CALL and not policy_of(row.policy).once
+    return _is_light(row) and not (row.limits and limits.are_strict(row.limits))
 
 
-def bundles(
-    book: Book, rows: Sequence[TaskRow], lane: Lane, workers: int, *, are_known: bool
+def _is_light(row: TaskRow) -> bool:
+    return row.kind == Kind.CALL and row.weight == 1 and row.worker is None and not policy_of(row.policy).once
+
+
+def _bundles(
+    book: Book, light: Sequence[TaskRow], lane: Lane, workers: int, *, are_known: bool
 ) -> Iterator[list[TaskRow]]:
-    """Bundle the orders of a lane: claimed and urgent orders travel alone, direct ones as `bundle_size` says."""
-    light = [row for row in rows if is_direct(row, book.limits) and row.level != TOP and not row.templated]
-    chosen = {id(row) for row in light}
-    for row in rows:
-        if id(row) not in chosen:
-            yield [row]
     mean = timedelta(seconds=book.lanes[lane].mean_s)
     size = bundle_size(orders=len(light), workers=workers, mean=mean, are_known=are_known)
     bundle: list[TaskRow] = []
