@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
+from functools import cache
 from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, Row, TextClause, delete, func, insert, select
+from sqlalchemy import ColumnElement, Connection, Insert, Row, TextClause, bindparam, delete, func, insert, select
 
 from warrener.lanes import Lane
 from warrener.rules.limits import Portion, StartRate
@@ -27,6 +28,9 @@ from warrener.stores.tables import (
 )
 
 _HAS_LIMITS = tasks.c.lane.contains("@")
+_ALL = select(limits).order_by(limits.c.name)
+_TURN = select(deployment).with_for_update()
+_LEAVE = delete(portions).where(portions.c.scheduler.not_in(bindparam("staying", expanding=True)))
 _HOLDS = select(holds).order_by(holds.c.at, holds.c.id)
 _PORTION = tuple(portions.c[name] for name in Portion._fields)
 
@@ -38,7 +42,7 @@ class SqlLimits:
         self._connection = connection
 
     def all(self) -> Sequence[LimitRow]:
-        rows = self._connection.execute(select(limits).order_by(limits.c.name))
+        rows = self._connection.execute(_ALL)
         return [LimitRow(row.name, row.most, row.by, row.reason, row.at, _rate(row)) for row in rows]
 
     def set(self, limit: LimitRow) -> None:
@@ -101,7 +105,7 @@ class SqlLimits:
         self._connection.execute(delete(charges).where(charges.c.at < charged_before))
 
     def turn(self) -> None:
-        self._connection.execute(select(deployment).with_for_update())  # SQLite has one writer anyway
+        self._connection.execute(_TURN)  # SQLite has one writer anyway
 
     def portions(self, names: Collection[str]) -> Mapping[str, Mapping[str, Portion]]:
         found: dict[str, dict[str, Portion]] = defaultdict(dict)
@@ -117,16 +121,22 @@ class SqlLimits:
         among, given = one_of(self._connection, portions.c.name, portions_)
         self._connection.execute(delete(portions).where(portions.c.scheduler == scheduler, among), given)
         if rows := [(name, scheduler, *one) for name, one in sorted(portions_.items()) if one.size or one.wanted]:
-            columns = (portions.c.name, portions.c.scheduler, *_PORTION)
-            new = Rows(self._connection.dialect.name, {one.name: one.type for one in columns})
-            self._connection.execute(insert(portions).from_select(columns, select(*new.table.c)), new.bind(rows))
+            statement, new = _insertion(self._connection.dialect.name)
+            self._connection.execute(statement, new.bind(rows))
 
     def leave(self, schedulers: Collection[str]) -> None:
-        self._connection.execute(delete(portions).where(portions.c.scheduler.not_in(sorted(schedulers))))
+        self._connection.execute(_LEAVE, {"staying": sorted(schedulers)})
 
     def of(self, scheduler: str) -> Mapping[str, Portion]:
         query = select(portions.c.name, *_PORTION).where(portions.c.scheduler == scheduler)
         return {name: Portion(*portion) for name, *portion in self._connection.execute(query)}
+
+
+@cache
+def _insertion(dialect: str) -> tuple[Insert, Rows]:
+    columns = (portions.c.name, portions.c.scheduler, *_PORTION)
+    new = Rows(dialect, {one.name: one.type for one in columns})
+    return insert(portions).from_select(columns, select(*new.table.c)), new
 
 
 def _rate(row: Row[Any]) -> StartRate | None:

@@ -82,7 +82,8 @@ def trade(
         share = shared(most, own, kept, list(portions.values()), holds=awaits)
         awaits |= own.lacks and own.heaviest + sum(one.used for one in portions.values()) <= most
         own = own._replace(size=share.size if None not in owners else max(share.size, had.size))  # noqa: PLW2901
-        new[name] = own._replace(looks=had.looks + 1 if own.lacks else 0)
+        if (kept_now := own._replace(looks=had.looks + 1 if own.lacks else 0)) != had:
+            new[name] = kept_now
         found[name] = share.cap, own.size
     tx.limits.keep(scheduler, new)
     return found
