@@ -15,12 +15,13 @@ from trials.servers.process import FleetError
 from warrener.runtime.logs import configure_logs
 
 from .campaign import Options, carry_out
-from .campaigns import batch, doubles, keepers, sites
+from .campaigns import batch, doubles, keepers, sharing, sites
 from .plans import PLANS
 
 _OF_THEIR_OWN = {
     "batch": (batch.carry_out, batch.WHAT, batch.MINUTES),
     "doubles": (doubles.carry_out, doubles.WHAT, doubles.MINUTES),
+    "sharing": (sharing.carry_out, sharing.WHAT, sharing.MINUTES),
     "keepers": (keepers.carry_out, keepers.WHAT, keepers.MINUTES),
     "sites": (sites.carry_out, sites.WHAT, sites.MINUTES),
 }

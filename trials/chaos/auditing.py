@@ -5,13 +5,19 @@ from __future__ import annotations
 import asyncio
 import json
 import math
+from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import asyncpg
 
 from trials.record.history import History
 from trials.record.stored import stored_where
+from trials.record.trials import Trials
+from trials.servers.stack import Fleet
 from trials.waiting import until
+from warrener.client.on_asyncio import AsyncClient
+from warrener.errors import Unavailable
 
 from .deployment import Deployment
 
@@ -112,3 +118,32 @@ async def _still_there(deployment: Deployment) -> list[str]:
             break
         await asyncio.sleep(0.5)
     return found
+
+
+@dataclass(slots=True, kw_only=True)
+class Submitting(Trials):
+    """The trials of a campaign that has a fleet of its own, and submits its runs by itself."""
+
+    keys: int = 0
+
+    async def submit(self, client: AsyncClient, tasks: dict[str, Any], owner: str | None = None, **top: Any) -> str:
+        """Submit a run that has to succeed, and return its id; `top`: further fields of its workflow."""
+        key = f"run-{self.keys}"
+        self.keys += 1
+        self.history.note("submitted", key=key, expected=["succeeded"])
+        submit = partial(client.submit, {"workflow": "chaos", "tasks": tasks, **top}, key=key, owner=owner)
+        run = await until(submit, despite=(Unavailable,))
+        self.history.note("accepted", key=key, run=run.id)
+        return str(run.id)
+
+    async def audit(self, fleet: Fleet, end_within_s: float) -> None:
+        """Let all runs end, and write down what the store has."""
+        eye = Eye(fleet.store_url)
+        try:
+            await eye.until_all_ended(end_within_s)
+        except TimeoutError:
+            self.wrong("runs are open after the end", "stuck")
+        for row in await eye.rows(stored_where("TRUE")) or []:
+            self.history.note("stored", **json.loads(row["line"]))
+        self.history.note("strays", count=await eye.count("SELECT count(*) FROM strays") or 0)
+        await eye.close()

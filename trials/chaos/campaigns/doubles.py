@@ -209,7 +209,7 @@ async def _strike_keepers(folder: Path, history: History, rng: Random, cuts: int
         strikes = _Strikes(history=history, crew=crew, rng=rng)
         await asyncio.gather(*map(strikes.man, range(sites)))
         await asyncio.gather(*(strikes.at_site(site, faults) for site in range(sites)))
-        await strikes.audit(_END_WITHIN_S)
+        await strikes.audit(crew.fleet, _END_WITHIN_S)
     for sentence in twice(history.path):
         strikes.wrong(sentence, "doubled")
 

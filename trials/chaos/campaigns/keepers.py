@@ -22,12 +22,10 @@ from pathlib import Path
 from random import Random
 from typing import Any, Self
 
-from trials.chaos.auditing import Eye
+from trials.chaos.auditing import Submitting
 from trials.chaos.campaign import Options
 from trials.record.check import check
 from trials.record.history import SHELL_START, History, now_s, read
-from trials.record.stored import stored_where
-from trials.record.trials import Trials
 from trials.record.verdict import Verdict
 from trials.servers.proxy import Proxy
 from trials.servers.slurm import SlurmServer
@@ -35,7 +33,6 @@ from trials.servers.sshd import SshServer
 from trials.servers.stack import Fleet
 from trials.waiting import until
 from warrener.client.on_asyncio import AsyncClient
-from warrener.errors import Unavailable
 
 WHAT = "workers of one name, which take the jobs of an SSH host over from one another"
 MINUTES = 30.0
@@ -153,12 +150,11 @@ class Crew:
 
 
 @dataclass(slots=True)
-class Takeovers(Trials):
+class Takeovers(Submitting):
     """The load, the faults and the audit of this campaign."""
 
     crew: Crew
     rng: Random
-    keys: int = 0
     struck: int | None = None
     """The worker that the present trial has silenced."""
 
@@ -168,16 +164,6 @@ class Takeovers(Trials):
             while True:
                 await self.submit(client, self.tasks())
                 await asyncio.sleep(self.rng.uniform(0.5, 4))
-
-    async def submit(self, client: AsyncClient, tasks: dict[str, Any]) -> str:
-        """Submit a run that has to succeed, and return its id."""
-        key = f"run-{self.keys}"
-        self.keys += 1
-        self.history.note("submitted", key=key, expected=["succeeded"])
-        submit = partial(client.submit, {"workflow": "keepers", "tasks": tasks}, key=key)
-        run = await until(submit, despite=(Unavailable,))
-        self.history.note("accepted", key=key, run=run.id)
-        return str(run.id)
 
     def tasks(self) -> dict[str, Any]:
         """Return the tasks of the next run."""
@@ -226,20 +212,7 @@ class Takeovers(Trials):
             await self.trial()
         working.cancel()
         await asyncio.wait({working})
-        await self.audit(end_within_s)
-
-    async def audit(self, end_within_s: float) -> None:
-        """Let all runs end, and write down what the store has."""
-        assert self.crew.fleet.postgresql is not None
-        eye = Eye(self.crew.fleet.postgresql.url)
-        try:
-            await eye.until_all_ended(end_within_s)
-        except TimeoutError:
-            self.wrong("runs are open after the end", "stuck")
-        for row in await eye.rows(stored_where("TRUE")) or []:
-            self.history.note("stored", **json.loads(row["line"]))
-        self.history.note("strays", count=await eye.count("SELECT count(*) FROM strays") or 0)
-        await eye.close()
+        await self.audit(self.crew.fleet, end_within_s)
 
 
 def twice(history: Path) -> list[str]:
