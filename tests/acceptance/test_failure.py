@@ -201,11 +201,11 @@ async def test_a_frozen_worker_is_fenced_and_what_it_says_late_is_not_applied(
         os.kill(frozen, signal.SIGCONT)
         if place.fleet.started("job_submission@2"):
             await asyncio.to_thread(place.fleet.stop, "job_submission@2")  # the next tests expect one worker
-    assert (done.attempt, done.worker) == (2, "job-submission-2")
+    assert done.worker == "job-submission-2"  # if that starts slowly, one more order lapses at the frozen worker
     await until(client.workers, lambda found: all(one.state == "up" for one in found if one.name == "job-submission"))
     later = await client.task(run.id, "job")
     assert (later.state, later.attempt, later.output) == (done.state, done.attempt, done.output)
-    assert tries.read_text().split() == ["1", "2"]
+    assert tries.read_text().split() == ["1", str(done.attempt)]
 
 
 async def test_a_drained_worker_stays_drained_and_ends_what_it_has(

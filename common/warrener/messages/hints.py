@@ -68,6 +68,8 @@ class LaneDemand(Part):
     """How long its tasks run, on average of late; 0 if unknown."""
     weight: float = Field(default=0.0, ge=0, le=1e12, allow_inf_nan=False)
     """The sum of the weights of the owners or projects with such tasks; 0 without fair shares."""
+    in_reserve: Count = 0
+    """How many of the slots in flight are reserved for the classes that fill them."""
     method: Word = ""
     """How its tasks were placed when that was last needed: `greedy`, `flow` or `search`."""
 

@@ -44,6 +44,7 @@ class Peers:
     """Whether a reservation has begun or ended since our last message."""
     _heard: Mapping[str, tuple[datetime, Demand]] = field(default_factory=dict)
     _told: Mapping[Lane, LaneDemand] = field(default_factory=dict)
+    _told_before: Mapping[Lane, LaneDemand] = field(default_factory=dict)
     _told_at: datetime | None = None
     _used: Counter[str] = field(default_factory=Counter)
     _used_at: datetime | None = None
@@ -109,11 +110,15 @@ class Peers:
         return _LONG_AGO if self._told_at is None else now - self._told_at
 
     def told(self, lanes: Mapping[Lane, LaneDemand], now: datetime) -> None:
-        self._told, self._told_at, self.has_news = lanes, now, False
+        self._told_before, self._told, self._told_at, self.has_news = self._told, lanes, now, False
 
     def had(self, lane: Lane) -> int:
         """Return our last told demand for a lane."""
         return self._told.get(lane, _NONE).total
+
+    def known(self, lane: Lane, now: datetime) -> int:
+        """Return our demand for a lane as it has surely reached the others."""
+        return (self._told if self.since_told(now) >= AT_ONCE else self._told_before).get(lane, _NONE).total
 
     def _present(self, now: datetime) -> Iterator[tuple[str, Demand]]:
         for name, (at, demand) in self._heard.items():

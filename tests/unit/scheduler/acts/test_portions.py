@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 
-from databases import NOW, task_row
+from databases import NOW, RUN, task_row
 from rig import at_once, memory_store
 from sampling import some
 from warrener.errors import Fenced
@@ -62,7 +62,10 @@ class Deployment:
             for one in self._schedulers:
                 self._load(one)
                 one.asked = None
-                one.limits.want("tape", 3 if one.epochs else 0)
+                one.limits.wants.clear()
+                if one.epochs:
+                    row = task_row(RUN, lane="tape@job")
+                    one.limits.want(row, row.line, 3, ("limit", "tape"), NOW)
                 self._trade(one)
         return sum(one.limits.caps.get("tape", 0) for one in self._schedulers if one.epochs)
 

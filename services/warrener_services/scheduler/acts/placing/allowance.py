@@ -16,6 +16,7 @@ from warrener.runs import site_name
 from warrener_services.scheduler.book.bands import ReadyLine
 from warrener_services.scheduler.book.book import Book
 from warrener_services.scheduler.book.fleet.workers import KnownWorker
+from warrener_services.scheduler.book.peers import AT_ONCE
 from warrener_services.scheduler.tick.tick import Tick
 
 
@@ -31,17 +32,30 @@ class Allowance:
         self._slots = {name: one.slots[lane] * len(self.sites) for name, one in self.reserves.items()}
         held = {name: slots for name, slots in self._slots.items() if not self.reserves[name].lend}
         slots = max(1, whole - sum(held.values()))  # a reserve never takes the last slot
-        self._in_flight = load.in_flight - sum(min(slots, load.classes[name]) for name, slots in held.items())
+        self._in_flight = load.in_flight - in_reserve(book, lane, len(self.sites))
         self._all = self._whole = whole
         if book.peers.others:
-            ready, weight = wanted(book, lane)
-            slots = book.peers.share(lane, slots, load.in_flight + ready, tick.now, weight)
-            self._all -= sum(one.lanes[lane].in_flight for one in book.peers.demands(tick.now) if lane in one.lanes)
+            theirs = [one.lanes[lane] for one in book.peers.demands(tick.now) if lane in one.lanes]
+            self._all -= sum(one.in_flight for one in theirs)
+            share = self._share(slots)
+            slots = min(share, slots - sum(one.in_flight - one.in_reserve for one in theirs)) if held else share
         self.credit = credit(
             slots=slots, in_flight=self._in_flight, per_second=0 if self.reserves else load.per_second,
             ending=load.endings.soon(tick.now, book.in_flight),
         )  # fmt: skip
         self.ordered = 0
+
+    def _share(self, slots: int) -> int:
+        """Return our share of some slots. Beside a strict reserve it goes by the demand that the others know of."""
+        book, lane, now = self._tick.book, self._lane, self._tick.now
+        ready, weight = wanted(book, lane)
+        own = self._load.in_flight + ready
+        if not any(one.strict for one in self.reserves.values()):
+            return book.peers.share(lane, slots, own, now, weight)
+        known = book.peers.known(lane, now)
+        if known < own:
+            book.look_by(now + AT_ONCE)
+        return min(known, book.peers.share(lane, slots, book.peers.had(lane), now, weight))
 
     def owed(self, task_class: str) -> int:
         """Return how many of its reserved slots a class may fill now."""
@@ -94,6 +108,12 @@ class Allowance:
             if row.profile and row.worker in sites:
                 used[sites[row.worker], read_profile(row.profile).task_class] += row.weight
         return {site: sum(max(0, n - used[site, name]) for name, n in held.items()) for site in {*sites.values()}}
+
+
+def in_reserve(book: Book, lane: Lane, sites: int) -> int:
+    """Return how many of our slots in flight are reserved ones."""
+    reserves, classes = book.scheduling.file.reserves.get(lane, {}), book.lanes[lane].classes
+    return sum([min(one.slots[lane] * sites, classes[name]) for name, one in reserves.items() if not one.lend])
 
 
 def wanted(book: Book, lane: Lane) -> tuple[int, float]:

@@ -18,7 +18,7 @@ from warrener.store.tasks import TaskRow
 from warrener.values.bounds import LONGEST_S
 from warrener.workflows.matching import names_of_task
 from warrener_services.scheduler.acts.placing import reserving
-from warrener_services.scheduler.acts.placing.allowance import wanted, within_limits
+from warrener_services.scheduler.acts.placing.allowance import in_reserve, wanted, within_limits
 from warrener_services.scheduler.book.lines import LIMIT, MATCH, RATE, blocked_on
 from warrener_services.scheduler.book.peers import AGAIN_EVERY, ALONE_EVERY, AT_ONCE, TELL_EVERY
 from warrener_services.scheduler.tick.tick import Tick
@@ -116,6 +116,7 @@ def _described(tick: Tick, lane: Lane, demand: LaneDemand, heaviest: int) -> Lan
             "sites": dict(sites.most_common(_MOST_SITES)),
             "heaviest": max([heaviest, *weights]),
             "oldest_s": min(max((tick.now - oldest).total_seconds(), 0.0), LONGEST_S),
+            "in_reserve": in_reserve(book, lane, len({one.site for one in book.fleet.of_lane(lane, tick.now)})),
             "method": load.method if load else "",
             "mean_s": load.typical_s if load else 0.0,
         }
