@@ -55,8 +55,8 @@ class RecordReader:
             while most > 0:
                 found = self._read_on(folder, most)
                 if not found:
-                    if not later:
-                        break
+                    if not later or (len(later) == 1 and not _size(folder, later[0])):
+                        break  # a file that was made a moment ago has not got its first line yet
                     found = self._enter(folder, later.popleft())
                 pieces += found
                 most -= sum(len(piece.data) for piece in found)
@@ -65,7 +65,7 @@ class RecordReader:
     def skip(self, all_but: int) -> None:
         with contextlib.suppress(OSError), entered(self._folder) as folder:
             later = self._later(folder)
-            sizes = [os.stat(f"printed.{one}", dir_fd=folder, follow_symlinks=False).st_size for one in later]
+            sizes = [_size(folder, one) for one in later]
             left = sum(sizes)
             for number, size in zip(later, sizes, strict=True):
                 if left < all_but:
@@ -159,6 +159,10 @@ class OldRecordReader:
 
     def progress(self) -> str:
         return ""
+
+
+def _size(folder: int, number: int) -> int:
+    return os.stat(f"printed.{number}", dir_fd=folder, follow_symlinks=False).st_size
 
 
 def _numbers(folder: int) -> list[int]:

@@ -43,3 +43,11 @@ def test_many_files_are_skipped_as_far_as_there_is_enough_behind_them(crowded: R
     assert crowded._number == 99
     assert crowded.read(1000) == [Piece("stdout", b"hi")]
     assert Counted.passes == 2
+
+
+def test_a_file_is_not_passed_over_that_was_seen_before_its_first_line(tmp_path: Path) -> None:
+    reader, file = RecordReader(tmp_path), tmp_path / "printed.0"
+    file.touch()
+    assert not reader.read(100)
+    file.write_bytes(b"0 0\ne\0\0\0\2no")
+    assert [piece.data for piece in reader.read(100)] == [b"no"]
