@@ -76,7 +76,7 @@ def _measured(library: Path, measure: Path, bench: Sequence[str]) -> Lines:
     is_old = not (measure / "trials").exists()  # before the proving code had a folder of its own
     module, path = ("benches", measure / "scripts") if is_old else ("trials.bench", measure)
     running = subprocess.Popen(
-        [python_of(library), "-m", module, *bench],
+        [python_of(library), "-P", "-m", module, *bench],  # without -P, the measures in `cwd` would go first
         cwd=library, env={**os.environ, "PYTHONPATH": str(path)}, stdout=subprocess.PIPE,
         start_new_session=True,
     )  # fmt: skip
