@@ -33,7 +33,7 @@ class Orchestrator:
 
     def __init__(self, broker: Broker, key: SubmitKey, owner: str, rng: Random) -> None:
         self._broker, self._key, self._owner, self._rng = broker, key, owner, rng
-        self._me = new_token(rng)
+        self._me, self._owners = new_token(rng), {owner}
         self._asked: dict[str, asyncio.Future[Acceptance]] = {}
         """The answers that are waited for, by the keys of the runs."""
         self._subscriptions: list[Subscription] = []
@@ -68,6 +68,7 @@ class Orchestrator:
         A full queue, or a broker that is blocked, makes it try again, more slowly each time. What the broker loses is
         sent again as well, so it need not write a submission to its disk.
         """
+        self._owners.add(owner or self._owner)
         body = encode(Submit(owner=owner or self._owner, workflow=workflow, runs=list(requests)))
         loop, reply_s, pause_s = asyncio.get_running_loop(), REPLY_S, _FIRST_PAUSE_S
         answers = [self._asked.setdefault(request.key, loop.create_future()) for request in requests]
@@ -133,7 +134,7 @@ class Orchestrator:
 
     def _on_events(self, delivery: Delivery) -> None:
         for event in decode(delivery.kind, delivery.body, Events).events:
-            if event.owner == self._owner:
+            if event.owner in self._owners:
                 self.heard.put_nowait(event)
 
 
