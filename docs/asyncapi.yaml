@@ -2323,6 +2323,12 @@ components:
           minimum: 0
           title: Weight
           type: number
+        in_reserve:
+          default: 0
+          maximum: 2147483647
+          minimum: 0
+          title: In Reserve
+          type: integer
         method:
           default: ''
           maxLength: 255
