@@ -12,7 +12,7 @@ from batch_systems import shared_slurm
 from ssh_servers import shared_sshd
 
 
-@pytest.mark.parametrize("shape", ["branches", "maps", "slurm"])
+@pytest.mark.parametrize("shape", ["branches", "classes", "maps", "slurm"])
 def test_every_run_of_a_shape_is_accounted_for(shape: str) -> None:
     if shape == "slurm":
         shared_slurm()

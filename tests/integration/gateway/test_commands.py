@@ -71,7 +71,7 @@ async def test_workers_are_listed_and_one_is_shown_in_full(
     table = (await typed("workers")).stdout
     assert all(word in table for word in ("job-a", "north", "alive", "node2", "failed"))
     one = (await typed("workers", "job-a")).stdout
-    assert all(word in one for word in ("3 free of 4", "at 10.0.0.1", "cores      16", "rack=a3"))
+    assert all(word in one for word in ("3 free of 4", "at 10.0.0.1", "cpus       16", "rack=a3"))
     assert parsed(await typed("workers", "job-a", "--json"))["attributes"]["cores"] == 16
     assert "did you mean 'job-a'?" in str((await typed("workers", "job-b")).exception)
     assert "10.0.0.1" in (await typed("workers", "--members")).stdout
