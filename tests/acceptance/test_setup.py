@@ -114,3 +114,8 @@ def test_no_script_image_or_page_names_a_package_server() -> None:
     server = re.compile(r"pypi\.org|pythonhosted\.org|\w\.(debian|ubuntu)\.(org|com|net)|//[^/\s]*/simple\b")
     files = [path for place in PLACES for path in [ROOT / place, *(ROOT / place).rglob("*")] if path.is_file()]
     assert [path for path in files if server.search(path.read_text(errors="replace"))] == []
+
+
+@pytest.mark.parametrize("lock", sorted(path.name for path in (ROOT / "requirements").glob("*.lock")))
+def test_no_lock_knows_only_the_wheel_of_one_machine(lock: str) -> None:
+    assert not re.findall(r"^(\w\S*==\S+).*\n +--hash=\S+$", (ROOT / "requirements" / lock).read_text(), re.MULTILINE)
