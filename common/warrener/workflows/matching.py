@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 
 from warrener.lanes import site_in
 from warrener.messages.heartbeats import Attributes, Heartbeat
@@ -21,8 +22,23 @@ from warrener.workflows.templates.requirements import BUILT_IN, SIZES, requireme
 
 _TRUTHS = {"": True, "true": True, "false": False}
 _MOST_REASONS = 6
-MOST_WORK = 500_000
-"""The most `work` times workers that is spent at once on warnings: some 100 ms."""
+
+
+@dataclass(slots=True)
+class MatchBudget:
+    """The `work` times workers that is left for the warnings of one moment: at first some 100 ms."""
+
+    left: int = 500_000
+
+    def matches(self, one: Candidate, places: Iterable[Place]) -> bool | None:
+        """Tell whether any of some workers could ever do a task; None if the budget ends before that is known."""
+        for place in places:
+            self.left -= one.work
+            if self.left < 0:
+                return None
+            if misfit(one, place) is None:
+                return True
+        return False
 
 
 def attributes_of(beat: Heartbeat, has: Attributes | None, speed: float) -> dict[str, Attribute]:

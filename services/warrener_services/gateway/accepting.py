@@ -15,7 +15,7 @@ from warrener.lanes import lane_in
 from warrener.rules.limits import unfit
 from warrener.store import Transaction
 from warrener.store.limits import bounds_in
-from warrener.workflows.matching import MOST_WORK, none_matches, planned_candidate
+from warrener.workflows.matching import MatchBudget, none_matches, planned_candidate
 from warrener.workflows.scheduling_file.door import rejection
 from warrener.workflows.templates.cost import READ_AT_ONCE_S, reading_s
 from warrener_services.gateway.submissions.checking import AdminFiles
@@ -67,13 +67,14 @@ async def misfits_of(gateway: Gateway, found: Checked) -> list[str]:
 
 def unmatched(gateway: Gateway, found: Checked) -> list[str]:
     """Return a sentence for each task of a submission that none of the known workers of its lane could do."""
-    run, now, sentences, work = found.rows[0], gateway.clock.now(), list[str](), 0
+    run, now, sentences, budget = found.rows[0], gateway.clock.now(), list[str](), MatchBudget()
+    by_lane = {lane: gateway.roll.places(lane, now) for lane in {lane_in(task.lane) for task in found.choosy}}
     for task in found.choosy:
-        one, places = planned_candidate(task, run), gateway.roll.places(lane_in(task.lane), now)
-        if (work := work + one.work * len(places)) > MOST_WORK:
+        one, places = planned_candidate(task, run), by_lane[lane_in(task.lane)]
+        if (matches := budget.matches(one, places)) is None:
             return [*sentences, f"tasks.{task.name}: its requirements are too many to be checked against all workers"]
-        if (places or found.strict) and (says := none_matches(one, places)):
-            sentences.append(f"tasks.{task.name}: no known worker could do it; {says}")
+        if not matches and (places or found.strict):
+            sentences.append(f"tasks.{task.name}: no known worker could do it; {none_matches(one, places)}")
     return sentences
 
 

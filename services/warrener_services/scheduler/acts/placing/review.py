@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from datetime import timedelta
 from functools import lru_cache, partial
 from itertools import islice
@@ -9,15 +10,16 @@ from itertools import islice
 from warrener.lanes import Lane
 from warrener.rules.alerts import Alert, AlertKind
 from warrener.rules.placing.amounts import ONE_SLOT, Amounts
-from warrener.rules.placing.costs import misfit
+from warrener.rules.placing.costs import Place, misfit
 from warrener.rules.profiles import read_profile
 from warrener.runs import site_name
 from warrener.store.tasks import TaskRow
-from warrener.workflows.matching import MOST_WORK, none_matches
+from warrener.workflows.matching import MatchBudget, none_matches
 from warrener_services.scheduler.acts.placing.candidates import bare_place, plain_candidate
 from warrener_services.scheduler.acts.portions import read_bounds
 from warrener_services.scheduler.acts.sites import site_of
 from warrener_services.scheduler.book.book import Book
+from warrener_services.scheduler.book.fleet.workers import KnownWorker
 from warrener_services.scheduler.book.lines import LIMIT, PAUSE, RATE, ROOM, blocked_on
 from warrener_services.scheduler.tick.admin_files import read_scheduling_file
 from warrener_services.scheduler.tick.tick import Tick
@@ -89,20 +91,24 @@ def _subject(lane: Lane, site: str, need: Amounts, asks: str) -> str:
     )
 
 
+def _bare(workers: Iterable[KnownWorker]) -> Iterator[Place]:
+    return (bare_place(worker, worker.whole) for worker in workers)
+
+
 def _tell_unmatched(tick: Tick) -> None:
     """Tell the admins of ready tasks that no known worker could do, and when that is over."""
     book, firsts = tick.book, dict[str, TaskRow]()
     for line in book.lines:
         if (line.profile.asks or line.profile.need != ONE_SLOT) and (row := line.window.first) is not None:
             firsts.setdefault(_subject(line.lane, row.site, line.profile.need, line.profile.asks), row)
-    before, book.unmatched, work = book.unmatched, set(), 0
+    before, book.unmatched, budget = book.unmatched, set(), MatchBudget()
     for subject, row in islice(firsts.items(), _MOST_MATCHED):
         workers = [one for one in book.fleet.known_of(row.lane) if row.site in ("", site_name(one.site))]
         one = plain_candidate(book, row, read_profile(row.profile).need, None)
-        work += one.work * len(workers)
-        is_known = work <= MOST_WORK and workers and all(worker.is_described for worker in workers)
-        says = none_matches(one, [bare_place(worker, worker.whole) for worker in workers]) if is_known else None
-        if says or (not is_known and subject in before):
+        is_described = workers and all(worker.is_described for worker in workers)
+        matches = budget.matches(one, _bare(workers)) if is_described else None
+        says = none_matches(one, [*_bare(workers)]) if matches is False else None
+        if says or (matches is None and subject in before):
             book.unmatched.add(subject)
         if says and subject not in before:
             text = f"no known worker could do {row.name} of {row.workflow}; it waits for one"
