@@ -88,3 +88,16 @@ def test_a_person_holds_a_limit_that_a_scheduler_had(terminal: Terminal, folder:
     until_now(lambda: "1 of 1 of its limit tape are taken" in terminal.gets("why", run, "--json"))
     terminal.gets("limits", "release", "tape", hold)
     assert "succeeded" in terminal.gets("status", run, "--watch")
+
+
+def test_why_names_a_weight_a_rate_and_the_reason_of_a_cancel(terminal: Terminal, folder: Path) -> None:
+    terminal.gets("limits", "set", "disk", "2")
+    terminal.gets("limits", "hold", "disk", "--for", "2h")
+    heavy = terminal.submits(write(folder, "limits: {name: disk, weight: 2}")).split()[0]
+    until_now(lambda: "are taken, and it needs 2" in terminal.gets("why", heavy, "--json"))
+    assert "too little for 1 of the ready tasks" in terminal.gets("limits", "set", "disk", "1")
+    terminal.gets("cancel", heavy, "--reason", "no room")
+    until_now(lambda: "The reason: no room." in terminal.gets("why", heavy, "--json"))
+    terminal.gets("limits", "set", "api", "--rate", "1/1h")
+    rated = terminal.submits(write(folder, "limits: api, for_each: [1, 2]")).split()[0]
+    until_now(lambda: "but its limit api lets tasks start at a rate of 1/1h" in terminal.gets("why", rated, "--json"))

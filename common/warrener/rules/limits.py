@@ -1,9 +1,8 @@
 """Limits: how much work may go on at a time under one name, over all runs and schedulers.
 
-A task takes all of its limits when it is ordered, or none, and gives them back with the end of its attempt,
-or later if it keeps them. Each
-scheduler has a portion of every limit that its tasks name, and uses nothing beyond it. So no two schedulers have to ask
-one another about a task.
+A task takes all of its limits when it is ordered, or none, and gives them back with the end of its attempt, or later
+if it keeps them. Each scheduler has a portion of every limit that its tasks name, and uses nothing beyond it. So no two
+schedulers have to ask one another about a task.
 """
 
 from __future__ import annotations

@@ -96,9 +96,8 @@ def full(views: Mapping[str, LimitView], task: TaskRow) -> str | None:
         if weight > view.most:
             return f"it takes {weight} of its limit {name}, which is {view.most}: `warrener limits set {name} {weight}`"
         if view.used + weight > view.most:
-            says = f"{view.used} of {view.most} of its limit {name} are taken" + f", and it needs {weight}" * (
-                weight > 1
-            )
+            says = f"{view.used} of {view.most} of its limit {name} are taken"
+            says += f", and it needs {weight}" if weight > 1 else ""
             return f"{says}: `warrener limits show {name}` names who has them"
     return None
 
