@@ -2272,7 +2272,7 @@ components:
       title: KnownProgress
       type: object
     LaneDemand:
-      description: 'A scheduler''s demand for one lane: its slots in flight, and its ready tasks that are not blocked.'
+      description: 'A scheduler''s demand for one lane: its slots in flight, and those of its ready tasks that are not blocked.'
       properties:
         in_flight:
           maximum: 2147483647
@@ -2328,6 +2328,19 @@ components:
           maximum: 2147483647
           minimum: 0
           title: In Reserve
+          type: integer
+        idle_since:
+          anyOf:
+          - format: date-time
+            type: string
+          - type: 'null'
+          default: null
+          title: Idle Since
+        next_slots:
+          default: 0
+          maximum: 2147483647
+          minimum: 0
+          title: Next Slots
           type: integer
         method:
           default: ''

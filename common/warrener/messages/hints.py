@@ -52,7 +52,7 @@ class Reserved(Part):
 
 
 class LaneDemand(Part):
-    """A scheduler's demand for one lane: its slots in flight, and its ready tasks that are not blocked."""
+    """A scheduler's demand for one lane: its slots in flight, and those of its ready tasks that are not blocked."""
 
     in_flight: Count
     ready: Count
@@ -70,6 +70,10 @@ class LaneDemand(Part):
     """The sum of the weights of the owners or projects with such tasks; 0 without fair shares."""
     in_reserve: Count = 0
     """How many of the slots in flight are reserved for the classes that fill them."""
+    idle_since: Instant | None = None
+    """Beside a strict reserve: since when it has had ready tasks, and none in flight but in reserved slots."""
+    next_slots: Count = 0
+    """While it is idle: the most slots that its next task may take."""
     method: Word = ""
     """How its tasks were placed when that was last needed: `greedy`, `flow` or `search`."""
 

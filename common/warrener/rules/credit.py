@@ -85,6 +85,36 @@ def weighted(slots: int, demands: Mapping[str, int], weights: Mapping[str, float
     return cut
 
 
+class Stake(NamedTuple):
+    """A scheduler's stake in the slots beside a strict reserve, as it has told the others."""
+
+    share: int
+    taken: int
+    idle_since_s: float = math.inf
+    next_slots: int = 0
+
+
+def whose_turn(stakes: Mapping[str, Stake]) -> str | None:
+    """Return the only scheduler that may order, the one idle longest, while a task is heavier than its share."""
+    if all(one.next_slots <= one.share for one in stakes.values()):
+        return None
+    return min(stakes, key=lambda name: (stakes[name].idle_since_s, name))
+
+
+def strict_shares(slots: int, stakes: Mapping[str, Stake]) -> dict[str, int]:
+    """Return how many slots each scheduler may have, so that no free slot is given twice.
+
+    While some have more than their share, the free slots go to the others by what they lack.
+    """
+    lacks = {name: max(0, one.share - one.taken) for name, one in stakes.items()}
+    free, lacking, given = max(0, slots - sum(one.taken for one in stakes.values())), sum(lacks.values()), {}
+    for name in sorted(stakes, key=lambda name: (stakes[name].idle_since_s, name)):
+        part = math.ceil(free * lacks[name] / max(1, lacking))
+        given[name] = min(stakes[name].share, stakes[name].taken + part)
+        free, lacking = free - part, lacking - lacks[name]
+    return given
+
+
 def smooth_rate(rate: float, completed: int, elapsed_s: float) -> float:
     """Return the completions per second after `completed` more in `elapsed_s`: an exponential mean over 0.5 s."""
     if elapsed_s <= 0:

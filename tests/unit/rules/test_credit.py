@@ -13,10 +13,13 @@ from warrener.rules.credit import (
     LONG,
     MAX_BUNDLE,
     SOON,
+    Stake,
     bundle_size,
     credit,
     shares,
     smooth_rate,
+    strict_shares,
+    whose_turn,
 )
 
 NUMBERS = st.integers(0, 10_000)
@@ -122,3 +125,19 @@ def test_other_calls_go_to_each_worker_in_two_messages() -> None:
 
 def test_each_worker_can_begin_what_takes_long_and_is_not_known_yet() -> None:
     assert (size_of(9, 3, 0), size_of(12, 4, 50, are_known=False)) == (1, 1)
+
+
+@given(st.integers(1, 30), st.lists(st.tuples(st.integers(0, 12), st.integers(0, 12)), min_size=1, max_size=5))
+def test_beside_a_strict_reserve_each_free_slot_that_is_lacking_is_given_once(
+    slots: int, told: list[tuple[int, int]]
+) -> None:
+    stakes = {str(n): Stake(*one) for n, one in enumerate(told)}
+    more = sum(max(0, most - stakes[name].taken) for name, most in strict_shares(slots, stakes).items())
+    free = max(0, slots - sum(taken for _, taken in told))
+    assert more == min(free, sum(max(0, share - taken) for share, taken in told))
+
+
+def test_schedulers_take_turns_only_while_a_task_is_heavier_than_its_share() -> None:
+    others = {"busy": Stake(2, 2), "light": Stake(2, 0, 1.0, 1)}
+    assert whose_turn({**others, "heavy": Stake(2, 0, 5.0, 2)}) is None
+    assert whose_turn({**others, "heavy": Stake(2, 0, 5.0, 3)}) == "light"

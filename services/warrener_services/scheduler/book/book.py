@@ -98,6 +98,10 @@ class LaneLoad:
     is_cut_short: bool = False
     """Whether the last release left lines to the next one."""
     method: str = ""
+    idle_since: datetime | None = None
+    """As in our demand."""
+    turn_since: datetime | None = None
+    """Since when the other schedulers have had to wait for our next task."""
 
     def learn(self, elapsed_s: float) -> None:
         """Fold the completions since the last tick into the rate."""

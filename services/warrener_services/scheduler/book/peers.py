@@ -14,7 +14,7 @@ from datetime import datetime, timedelta
 
 from warrener.lanes import Lane
 from warrener.messages.hints import Demand, LaneDemand
-from warrener.rules.credit import shares, weighted
+from warrener.rules.credit import Stake, shares, weighted
 
 TELL_EVERY = timedelta(milliseconds=500)
 AT_ONCE = timedelta(milliseconds=200)
@@ -76,12 +76,27 @@ class Peers:
         """Return our share of a lane's slots, if our tasks in flight and ready want `own`, with this weight."""
         if not self.others:
             return slots
+        return self._shares(lane, slots, own, now, weight)[self.name]
+
+    def stakes(self, lane: Lane, slots: int, now: datetime) -> dict[str, Stake]:
+        """Return the stakes of all schedulers by their last words, so that all come to the same."""
+        own = self._told.get(lane, _NONE)
+        words = {name: demand.lanes.get(lane, _NONE) for name, demand in self._present(now)} | {self.name: own}
+        given = self._shares(lane, slots, own.total, now, own.weight)
+        return {
+            name: Stake(given[name], one.in_flight - one.in_reserve)
+            if one.idle_since is None
+            else Stake(given[name], 0, one.idle_since.timestamp(), one.next_slots)
+            for name, one in words.items()
+        }
+
+    def _shares(self, lane: Lane, slots: int, own: int, now: datetime, weight: float) -> dict[str, int]:
         demands = {name: demand.lanes.get(lane, _NONE).total for name, demand in self._present(now)}
         demands[self.name] = own
         if weight:
             weights = {name: demand.lanes.get(lane, _NONE).weight for name, demand in self._present(now)}
             demands = weighted(slots, demands, {**weights, self.name: weight})
-        return shares(slots, demands)[self.name]
+        return shares(slots, demands)
 
     def demands(self, now: datetime) -> list[Demand]:
         """Return the last words of the other schedulers."""

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from functools import cached_property
 
 from warrener.lanes import Lane, limits_in
-from warrener.rules.credit import credit
+from warrener.rules.credit import credit, strict_shares, whose_turn
 from warrener.rules.placing.costs import Bias
 from warrener.rules.profiles import read_profile
 from warrener.rules.shares import weight_of
@@ -16,8 +16,11 @@ from warrener.runs import site_name
 from warrener_services.scheduler.book.bands import ReadyLine
 from warrener_services.scheduler.book.book import Book
 from warrener_services.scheduler.book.fleet.workers import KnownWorker
-from warrener_services.scheduler.book.peers import AT_ONCE
+from warrener_services.scheduler.book.peers import AT_ONCE, TELL_EVERY
 from warrener_services.scheduler.tick.tick import Tick
+
+_SETTLED = 2 * AT_ONCE + TELL_EVERY
+"""By then the others have heard that it is our turn, and we have heard what they ordered before."""
 
 
 class Allowance:
@@ -34,10 +37,11 @@ class Allowance:
         slots = max(1, whole - sum(held.values()))  # a reserve never takes the last slot
         self._in_flight = load.in_flight - in_reserve(book, lane, len(self.sites))
         self._all = self._whole = whole
+        self._may_start_alone = True
         if book.peers.others:
             theirs = [one.lanes[lane] for one in book.peers.demands(tick.now) if lane in one.lanes]
             self._all -= sum(one.in_flight for one in theirs)
-            share = self._share(slots)
+            share = self._strict_share(slots) if is_strict(book, lane) else self._share(slots)
             slots = min(share, slots - sum(one.in_flight - one.in_reserve for one in theirs)) if held else share
         self.credit = credit(
             slots=slots, in_flight=self._in_flight, per_second=0 if self.reserves else load.per_second,
@@ -46,16 +50,22 @@ class Allowance:
         self.ordered = 0
 
     def _share(self, slots: int) -> int:
-        """Return our share of some slots. Beside a strict reserve it goes by the demand that the others know of."""
-        book, lane, now = self._tick.book, self._lane, self._tick.now
-        ready, weight = wanted(book, lane)
-        own = self._load.in_flight + ready
-        if not any(one.strict for one in self.reserves.values()):
-            return book.peers.share(lane, slots, own, now, weight)
-        known = book.peers.known(lane, now)
-        if known < own:
+        ready, weight = wanted(self._tick.book, self._lane)
+        return self._tick.book.peers.share(self._lane, slots, self._load.in_flight + ready, self._tick.now, weight)
+
+    def _strict_share(self, slots: int) -> int:
+        """Return our share of the slots beside a strict reserve: it goes by the demand that the others know of."""
+        book, load, now, name = self._tick.book, self._load, self._tick.now, self._tick.book.peers.name
+        known, stakes = book.peers.known(self._lane, now), book.peers.stakes(self._lane, slots, now)
+        turn = whose_turn(stakes)
+        if turn is not None or known < load.in_flight + wanted(book, self._lane)[0]:
             book.look_by(now + AT_ONCE)
-        return min(known, book.peers.share(lane, slots, book.peers.had(lane), now, weight))
+        load.turn_since = min(load.turn_since or now, now) if turn == name else None
+        is_ours = load.turn_since is not None and now - load.turn_since >= _SETTLED
+        self._may_start_alone = is_ours and not any(one.taken for one in stakes.values())
+        if turn is None:
+            return min(known, strict_shares(slots, stakes)[name])
+        return max(stakes[name].share, stakes[name].next_slots) if is_ours else 0
 
     def owed(self, task_class: str) -> int:
         """Return how many of its reserved slots a class may fill now."""
@@ -68,9 +78,8 @@ class Allowance:
 
         `lifted`: it has the turn of the floor, which may take one of them.
         """
-        return (
-            self.ordered + weight <= self.credit.free or (lifted and weight == 1) or not self._in_flight + self.ordered
-        )
+        is_alone = self._may_start_alone and not self._in_flight + self.ordered
+        return self.ordered + weight <= self.credit.free or (lifted and weight == 1) or is_alone
 
     def is_too_heavy(self, weight: int, task_class: str) -> bool:
         """Tell whether a task could only start in slots that other classes have reserved strictly."""
@@ -81,6 +90,8 @@ class Allowance:
         """Count an order that is about to be made."""
         is_held = task_class in self.reserves and not self.reserves[task_class].lend
         self.ordered += max(0, weight - self.owed(task_class)) if is_held else weight
+        if self.ordered:
+            self._load.idle_since = self._load.turn_since = None
 
     def kept_free(self, weight: int) -> Iterator[Bias]:
         """Yield the workers on which a task of another class would take the reserved slots of their site, if any."""
@@ -110,6 +121,11 @@ class Allowance:
         return {site: sum(max(0, n - used[site, name]) for name, n in held.items()) for site in {*sites.values()}}
 
 
+def is_strict(book: Book, lane: Lane) -> bool:
+    """Tell whether a lane has slots that other classes must never take."""
+    return any(one.strict and not one.lend for one in book.scheduling.file.reserves.get(lane, {}).values())
+
+
 def in_reserve(book: Book, lane: Lane, sites: int) -> int:
     """Return how many of our slots in flight are reserved ones."""
     reserves, classes = book.scheduling.file.reserves.get(lane, {}), book.lanes[lane].classes
@@ -117,10 +133,15 @@ def in_reserve(book: Book, lane: Lane, sites: int) -> int:
 
 
 def wanted(book: Book, lane: Lane) -> tuple[int, float]:
-    """Return how many tasks of a lane wait for nothing but slots, and the weights of their shares together."""
+    """Return the slots for the tasks of a lane that wait for nothing else, and the weights of their shares together."""
     lines = list(book.lines.wanting(lane))
     weight = sum(weight_of(key, book.charges.weights) for key in {line.key for line in lines} if key)
-    return sum(max(1, math.ceil(min(within_limits(book, one) * one.reach, one.at_once))) for one in lines), weight
+    return sum(_slots_for(book, line) for line in lines), weight
+
+
+def _slots_for(book: Book, line: ReadyLine) -> int:
+    each = line.profile.need.slots
+    return max(each, math.ceil(min(within_limits(book, line) * each * line.reach, line.at_once)))
 
 
 def within_limits(book: Book, line: ReadyLine) -> int:

@@ -78,7 +78,7 @@ def _anchor(tick: Tick, row: TaskRow, together: Togetherness) -> Attribute | Non
         done = (one for one in tick.finished if one.run == row.run and one.state is State.SUCCEEDED and _binds(one))
         worker = next((one.worker for one in done), None) or tick.tx.tasks.first_together(row.run)
     found = None if worker is None else _value(tick, worker, together.by)
-    if found not in (None, _NOWHERE) and found is not None:
+    if found is not None and found != _NOWHERE:
         anchors[key] = found
     return found
 

@@ -15,10 +15,10 @@ from warrener.lanes import BOUND, Lane
 from warrener.messages.hints import Demand, LaneDemand
 from warrener.runs import site_name
 from warrener.store.tasks import TaskRow
-from warrener.values.bounds import LONGEST_S
+from warrener.values.bounds import LARGEST, LONGEST_S
 from warrener.workflows.matching import names_of_task
 from warrener_services.scheduler.acts.placing import reserving
-from warrener_services.scheduler.acts.placing.allowance import in_reserve, wanted, within_limits
+from warrener_services.scheduler.acts.placing.allowance import in_reserve, is_strict, wanted, within_limits
 from warrener_services.scheduler.book.lines import LIMIT, MATCH, RATE, blocked_on
 from warrener_services.scheduler.book.peers import AGAIN_EVERY, ALONE_EVERY, AT_ONCE, TELL_EVERY
 from warrener_services.scheduler.tick.tick import Tick
@@ -75,8 +75,25 @@ def _lanes(tick: Tick) -> dict[Lane, LaneDemand]:
         book.lines.fronts(book.lines.lanes[lane])
         ready, weight = wanted(book, lane)
         if in_flight or book.lines.lanes[lane].lines:
-            found[lane] = LaneDemand(in_flight=in_flight, ready=ready, weight=weight)
+            found[lane] = LaneDemand(in_flight=in_flight, ready=min(ready, LARGEST), weight=weight)
+            if lane in book.scheduling.file.reserves:
+                found[lane] = _beside_reserves(tick, lane, found[lane])
     return dict(nlargest(_MOST_LANES, found.items(), key=lambda one: one[1].total))
+
+
+def _beside_reserves(tick: Tick, lane: Lane, demand: LaneDemand) -> LaneDemand:
+    """Add the facts by which schedulers keep the reserves of a lane together."""
+    book, load = tick.book, tick.book.lanes[lane]
+    reserved = in_reserve(book, lane, len({one.site for one in book.fleet.of_lane(lane, tick.now)}))
+    is_idle = demand.in_flight <= reserved and is_strict(book, lane)
+    slots = [line.profile.need.slots for _, line in book.lines.fronts(book.lines.lanes[lane]) if is_idle]
+    if not (slots and book.peers.had(lane)):
+        load.idle_since = load.turn_since = None
+    if slots:
+        load.idle_since = load.idle_since or tick.now
+    return demand.model_copy(
+        update={"in_reserve": reserved, "idle_since": load.idle_since, "next_slots": max(slots, default=0)}
+    )
 
 
 def _queued(tick: Tick, lane: Lane) -> Iterator[TaskRow]:
@@ -116,7 +133,6 @@ def _described(tick: Tick, lane: Lane, demand: LaneDemand, heaviest: int) -> Lan
             "sites": dict(sites.most_common(_MOST_SITES)),
             "heaviest": max([heaviest, *weights]),
             "oldest_s": min(max((tick.now - oldest).total_seconds(), 0.0), LONGEST_S),
-            "in_reserve": in_reserve(book, lane, len({one.site for one in book.fleet.of_lane(lane, tick.now)})),
             "method": load.method if load else "",
             "mean_s": load.typical_s if load else 0.0,
         }

@@ -117,10 +117,11 @@ class Placer:
         self._chosen.append((row, one, *found))
         return WorkerName(room.offers.places[found[0]].worker)
 
-    def has_room(self, row: TaskRow, profile: Profile) -> bool:
-        """Tell whether a worker that may do a task has room for it."""
+    def has_room(self, row: TaskRow, profile: Profile, had: str | None) -> bool:
+        """Tell whether a worker that may do a task has room for it, also by its reservation or as backfill."""
         plain = plain_candidate(self._book, row, profile.need, site_of(self._tick, row))
-        return not self._is_too_heavy(profile) and self._opened(None).cheapest(plain) is not None
+        one = plain._replace(bound_s=promised_s(self._book.history, row))
+        return not self._is_too_heavy(profile) and self._opened(had).cheapest(one) is not None
 
     def reserve(self, row: TaskRow, one: Candidate, had: str | None) -> None:
         """Keep room for a task that found none, if others could pass it for ever."""

@@ -148,7 +148,7 @@ class _Release:
         seconds = expected_s(book.history, row)  # raises here, where the row is known, if the store has nonsense
         if had is None and not allowance.reserves and allowance.ordered >= self._credit_for(row, seconds):
             return False
-        if allowance.reserves and not self._spares_reserves(row, profile, lifted=lifted is not None):
+        if allowance.reserves and not self._spares_reserves(row, profile, had, lifted=lifted is not None):
             allowance.ordered = max(allowance.ordered, allowance.credit.whole)
             return False
         worker: WorkerName | Unplaced | None = None
@@ -221,12 +221,12 @@ class _Release:
             return credit.free
         return credit.long if seconds is not None and seconds >= _LONG_S else credit.whole
 
-    def _spares_reserves(self, row: TaskRow, profile: Profile, *, lifted: bool) -> bool:
+    def _spares_reserves(self, row: TaskRow, profile: Profile, had: str | None, *, lifted: bool) -> bool:
         """Tell whether a task leaves the reserved slots free; so does one that will find no place."""
         allowance = self._allowance
         if allowance.owed(profile.task_class) or allowance.spares_reserves(row.weight, lifted=lifted):
             return True
-        return row.weight > 1 and not self._placer.has_room(row, profile)
+        return row.weight > 1 and not self._placer.has_room(row, profile, had)
 
     def _leave(
         self, line: ReadyLine, row: TaskRow, profile: Profile, why: Unplaced, *, had: str | None, is_lifted: bool

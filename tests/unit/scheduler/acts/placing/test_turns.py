@@ -195,3 +195,30 @@ def test_a_task_keeps_its_age_when_its_priority_changes() -> None:
     yard.work(1)
     row = yard.rig.task(run)
     assert (row.ready_at, row.priority, row.level, row.line) == (ready_at, 6, 2, "job?p6")
+
+
+@pytest.mark.parametrize("seed", some(range(100), 6))
+def test_tasks_of_any_weight_leave_a_strict_reserve_free_and_all_start(seed: int) -> None:
+    classes = {"urgent": {"reserve": {"job": 3, "strict": True}}}
+    yard = Yard(1 + seed % 3, seed=seed, step_s=(1, 0.1)[seed % 5 == 4], classes=classes)
+    pick, workers = yard.rng.choice, 1 + seed % 2
+    for name in "ab"[:workers]:
+        yard.hire(name, 8)
+
+    def have_all_started() -> bool:
+        assert sum(one.order.weight for one in yard.running) <= 8 * workers - 3
+        return len(yard.starts) == 18
+
+    for _ in range(6):
+        yard.submit(naps(3, pick((1, 3)), weight=pick((1, 2, 4, 5)), timeout=pick(("5s", "1h"))), priority=pick((3, 4)))
+        yard.work(pick((0, 0, 0.3, 2)), have_all_started)
+    yard.work(200, have_all_started)
+    assert have_all_started()
+
+
+def test_schedulers_share_a_lane_by_the_slots_of_their_tasks() -> None:
+    yard = Yard(2, classes={"urgent": {"reserve": {"job": 2, "strict": True}}})
+    yard.hire("a", 16)
+    yard.submit(naps(3, 99, weight=4))
+    yard.work(4)
+    assert len(yard.running) == 3
