@@ -101,3 +101,12 @@ def test_why_names_a_weight_a_rate_and_the_reason_of_a_cancel(terminal: Terminal
     terminal.gets("limits", "set", "api", "--rate", "1/1h")
     rated = terminal.submits(write(folder, "limits: api, for_each: [1, 2]")).split()[0]
     until_now(lambda: "but its limit api lets tasks start at a rate of 1/1h" in terminal.gets("why", rated, "--json"))
+
+
+def test_a_task_that_fits_only_into_a_strict_reserve_is_told_so(terminal: Terminal, folder: Path) -> None:
+    (folder / "strict.yaml").write_text("classes: {urgent: {reserve: {job: 1, strict: true}}}\n")
+    terminal.gets("scheduling", "apply", "strict.yaml")
+    says = "strict reserves leave 3 of the 4 slots of job, too few for a weight of 4"
+    assert says in terminal.gets("plan", write(folder, "weight: 4"))
+    run = terminal.submits("one.yaml").split()[0]
+    until_now(lambda: says in terminal.gets("why", run, "--json"))

@@ -185,6 +185,11 @@ class Scheduling(Written):
             return 9
         return max(self.max_priority(DEFAULT_CLASS), fields.priority or 0)
 
+    def open_slots(self, lane: str, task_class: str, slots: int, sites: int) -> int:
+        """Return how many of a lane's slots a class can ever have, beside the strict reserves of the others."""
+        others = (one for name, one in self.reserves.get(lane, {}).items() if name != task_class)
+        return max(1, slots - sites * sum(one.slots[lane] for one in others if one.strict and not one.lend))
+
     def quota(self, owner: str) -> Quota:
         """Return the quota of an owner."""
         return self.quotas.get(owner) or self.quotas.get(OTHERS, _NO_QUOTA)

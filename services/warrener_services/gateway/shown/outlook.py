@@ -98,8 +98,20 @@ class Outlook:
             return None
         if says := none_matches(one, places):
             return f"no known worker could ever do it; {says}. It starts once such a worker comes"
+        if says := self.too_heavy(task.lane, task.weight, policy.task_class):
+            return says
         rounds = [f"the last placement was by {method}" for method in sorted(self._methods(task.lane))]
         return "; ".join([self.counted(task.lane, one), *kept, *rounds[:1]])
+
+    def too_heavy(self, lane: Lane, weight: int, task_class: str) -> str | None:
+        """Say that a task would fit only into strictly reserved slots; None for any other."""
+        if weight == 1 or lane not in self.file.reserves:
+            return None
+        up = [place for place in self.places(lane) if self._is_up(place)]
+        slots = sum(place.whole.slots for place in up)
+        left = self.file.open_slots(lane, task_class, slots, len({place.site for place in up}))
+        says = f"strict reserves leave {left} of the {slots} slots of {lane}, too few for a weight of {weight}"
+        return f"{says}: add slots, or reserve fewer" if left < weight <= slots else None
 
     def standing(self, task: TaskRow, run: RunRow) -> str:
         """Say in further sentences where a ready task stands in its line, and how its share is used."""

@@ -128,6 +128,8 @@ def _hindrances(outlook: Outlook, task: TaskPlan, run: RunRow, limits: Mapping[s
     names = {"workflow": run.workflow, "class": task.policy.task_class, "kind": task.kind, "owner": run.owner}
     if paused := outlook.paused([*names.items(), ("project", run.project), *(("limit", use.name) for use in uses)]):
         yield paused
+    if too_heavy := outlook.too_heavy(lane_in(task.lane), task.weight, task.policy.task_class):
+        yield too_heavy
     for name, weight, _ in uses:
         if (view := entry_of(name, limits)) is not None and view.used + weight > (view.most or 0):
             yield f"the limit {name} has no room now: {view.used:,} of {view.most or 0:,} are taken"

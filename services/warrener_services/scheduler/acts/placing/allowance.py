@@ -83,8 +83,7 @@ class Allowance:
 
     def is_too_heavy(self, weight: int, task_class: str) -> bool:
         """Tell whether a task could only start in slots that other classes have reserved strictly."""
-        strict = (name for name, one in self.reserves.items() if one.strict and not one.lend and name != task_class)
-        return weight > max(1, self._whole - sum(self._slots[name] for name in strict))
+        return weight > self._tick.book.scheduling.file.open_slots(self._lane, task_class, self._whole, len(self.sites))
 
     def take(self, weight: int, task_class: str) -> None:
         """Count an order that is about to be made."""
