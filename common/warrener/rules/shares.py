@@ -10,6 +10,8 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 
+QUANTUM_S = 0.1
+"""The slot-seconds of very short tasks that a key starts in one turn: rows of the same run are cheaper to write."""
 OTHERS = "*"
 """Stands for every key without an entry of its own."""
 

@@ -17,6 +17,7 @@ from warrener.kinds import Kind
 from warrener.lanes import Lane
 from warrener.rules.credit import LONG
 from warrener.rules.profiles import Profile, profile_text
+from warrener.rules.shares import QUANTUM_S
 from warrener.states import Move
 from warrener.store.tasks import TaskRow
 from warrener.workflows.fields.policy import policy_of
@@ -32,6 +33,7 @@ from warrener_services.scheduler.acts.sites import astray
 from warrener_services.scheduler.book.bands import ReadyLine
 from warrener_services.scheduler.book.expected_ends import expected_end
 from warrener_services.scheduler.book.fleet.workers import KnownWorker
+from warrener_services.scheduler.book.history import SHORTEST_S
 from warrener_services.scheduler.book.lines import PAUSE, ROOM
 from warrener_services.scheduler.book.soundness import IMPOSSIBLE, has_possible_numbers, set_aside
 from warrener_services.scheduler.tick.admin_files import tell_apart
@@ -113,10 +115,7 @@ class _Release:
         leading, period = line.profile.priority, self._book.scheduling.file.floor
         waiting = {one.profile.priority for _, one in fronts}
         if len(waiting) == 1 or not period or (owed and allowance.reserves[line.profile.task_class].strict):
-            goes_on = self._try(line, line.window.first)
-            while goes_on and len(self._lines.lines) == 1 and self._is_open(line):
-                goes_on = self._try(line, line.window.first)
-            return goes_on
+            return self._serve(line)
         turn, before = self._lines.floor.turn(waiting, leading, period), len(self._ordered)
         if turn is None:
             goes_on = self._try(line, line.window.first)
@@ -129,8 +128,19 @@ class _Release:
             self._lines.floor = self._lines.floor.after(turn, period)
         return goes_on
 
+    def _serve(self, line: ReadyLine) -> bool:
+        """Give a line its turn. The only one of a lane goes on, and the only one of a share for its quantum."""
+        is_alone, left_s = len(self._lines.lines) == 1, QUANTUM_S * (self._lines.keys[line.key] == 1)
+        while (goes_on := self._try(line, line.window.first)) and self._is_open(line):
+            if not is_alone:
+                row, seconds = self._ordered[-1]
+                left_s -= row.weight * max(seconds or UNKNOWN_S, SHORTEST_S)
+                if left_s <= 0:
+                    break
+        return goes_on
+
     def _is_open(self, line: ReadyLine) -> bool:
-        """Tell whether the only line of a lane goes on, so that nothing has to be sorted."""
+        """Tell whether every task so far was ordered, and a line has another one, with credit for it."""
         return not self._steps and self._allowance.ordered < self._allowance.credit.whole and len(line.window) > 0
 
     def _try(self, line: ReadyLine, row: TaskRow | None, *, had: str | None = None, lifted: int | None = None) -> bool:

@@ -222,3 +222,11 @@ def test_schedulers_share_a_lane_by_the_slots_of_their_tasks() -> None:
     yard.submit(naps(3, 99, weight=4))
     yard.work(4)
     assert len(yard.running) == 3
+
+
+def test_very_short_tasks_of_owners_start_a_quantum_at_a_time() -> None:
+    yard = Yard(shares={})
+    ada, bob = (yard.submit(naps(9, 1, expect=0.04), owner) for owner in ("ada", "bob"))
+    yard.hire("a", 9)
+    yard.work(1)
+    assert [one.order.run for one in yard.starts] == [ada] * 3 + [bob] * 3 + [ada] * 3
