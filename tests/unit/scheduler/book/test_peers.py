@@ -240,7 +240,7 @@ def test_demand_says_what_is_heaviest_oldest_and_how_long_tasks_run(alone: Rig) 
     alone.submit({f"t{n}": {**call(), "weight": 2} for n in range(3)})
     alone.wait(seconds=7)
     said = told(alone)[-1].lanes[LANE]
-    assert (said.in_flight, said.ready, said.queued, said.heaviest) == (4, 3, 6, 4)
+    assert (said.in_flight, said.ready, said.queued, said.heaviest) == (4, 4, 6, 4), "ready: the slots they can fill"
     assert (said.oldest_s, said.mean_s) == (7.0, 3.0)
 
 
