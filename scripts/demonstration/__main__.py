@@ -59,11 +59,12 @@ def _embedded(place: Path, more: Mapping[str, str] | None = None) -> Iterator[Ma
             "WARRENER_SITE_ROOT": str(place / "site"),
             **(more or {}),
         }
-        up = Process.start("warrener up", [*WARRENER, "up"], log=place / "up.log", env=settings, cwd=place)
+        log = place / "up.log"
+        log.write_bytes(b"")
+        up = Process.start("warrener up", [*WARRENER, "up"], log=log, env=settings, cwd=place)
         try:
-            socket = Path(state) / "gateway.sock"
             print("Bringing up everything in one process: `warrener up`")
-            up.wait_until(socket.exists)
+            up.wait_until(lambda: b" is up, " in log.read_bytes())
             yield settings
         finally:
             up.stop()
