@@ -150,6 +150,15 @@ def test_nobody_takes_strictly_reserved_slots(taker: str) -> None:
     assert len(yard.of(urgent)) == 3
 
 
+def test_backfill_leaves_a_strict_reserve_free() -> None:
+    yard = Yard(classes={"urgent": {"reserve": {"job": 3, "strict": True}}})
+    yard.hire("a", 8)
+    for weight, timeout, priority in [(4, "1h", 5), (5, "1h", 5), (4, "1m", 4)]:  # runs; has a reservation; would fit
+        yard.submit(naps(1, 50, weight=weight, timeout=timeout), priority=priority)
+        yard.work(3)
+    assert len(yard.starts) == 1
+
+
 def test_lent_slots_are_used_by_others_and_come_back_as_their_tasks_end() -> None:
     yard = Yard(classes={"batch": {"reserve": {"job": 2, "lend": True}}})
     yard.hire("a")
