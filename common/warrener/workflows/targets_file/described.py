@@ -254,20 +254,32 @@ def _without_others(value: Mapping[str, Any], problems: list[Problem]) -> dict[s
 
 
 def changes(before: Json, after: Json) -> list[str]:
-    """Say what is new, gone, or other in a targets file, with a line for each place."""
+    """Say what is new, gone, or other in a file, with a line for each place."""
     old, new = dict(_leaves(before, ())), dict(_leaves(after, ()))
     lines = []
     for path in [*old, *(path for path in new if path not in old)]:
         if path not in new:
-            lines.append(f"- {dotted(path)}: {old[path]}")
+            lines.append(f"- {dotted(path)}: {printable(old[path])}")
         elif path not in old:
-            lines.append(f"+ {dotted(path)}: {new[path]}")
+            lines.append(f"+ {dotted(path)}: {printable(new[path])}")
         elif old[path] != new[path]:
-            lines.append(f"~ {dotted(path)}: {old[path]} → {new[path]}")
+            lines.append(f"~ {dotted(path)}: {_difference(old[path], new[path])}")
     return lines
+
+
+def _difference(old: str, new: str) -> str:
+    """Show two texts; of long ones, the place where they part."""
+    same = next(
+        (n for n, pair in enumerate(zip(old, new, strict=False)) if pair[0] != pair[1]), min(len(old), len(new))
+    )
+    begin = max(0, same - _SAME_SHOWN)
+    return " → ".join("…" * bool(begin) + printable(text[begin:]) for text in (old, new))
+
+
+_SAME_SHOWN = 40
 
 
 def _leaves(value: Json, path: Path) -> list[tuple[Path, str]]:
     if isinstance(value, Mapping) and value:
         return [leaf for name, inner in value.items() for leaf in _leaves(inner, (*path, name))]
-    return [] if value in (None, {}) and not path else [(path, printable(compact(value)))]
+    return [] if value in (None, {}) and not path else [(path, compact(value))]

@@ -122,3 +122,10 @@ def test_changes_are_told_place_by_place():
         '+ targets.hpc.init: ["a"]',
     ]
     assert changes(None, {}) == changes(after, after) == []
+
+
+def test_a_change_at_the_end_of_a_long_value_is_seen_and_shown() -> None:
+    before, after = ({"allow": [*["somebody"] * 20, last]} for last in ("ada", "eve"))
+    (line,) = changes(before, after)
+    old, new = line.split(" → ")
+    assert (old[-6:], new[-6:]) == ('"ada"]', '"eve"]')
