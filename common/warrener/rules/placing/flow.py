@@ -10,7 +10,7 @@ stands only if it is cheaper than greedy's. Without OR-tools (`warrener[solver]`
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import cache
 from importlib.util import find_spec
 from itertools import chain
@@ -112,13 +112,14 @@ def _by_flows(lots: Sequence[Lot], room: FreeRoom) -> Placement:
 class _Network:
     """The flow of the lots of one weight. Its nodes are the places, the sink, the lots, and the cohorts."""
 
-    def __init__(self, lots: Sequence[Lot], numbers: Iterable[int], room: FreeRoom, weight: int) -> None:
+    def __init__(self, lots: Sequence[Lot], numbers: Collection[int], room: FreeRoom, weight: int) -> None:
         self._room, self._sink = room, len(room.free)
         self._first_hub = self._sink + 1 + len(lots)
         self._hubs: dict[tuple[Cohort, Amounts], int] = {}
         self._supplies: dict[int, int] = {}
+        least = Amounts(*map(min, zip(*(lots[k].candidate.need for k in numbers), strict=True)))
         self._arcs = [
-            (n, self._sink, free[0] // weight, place.delay_ms)
+            (n, self._sink, free.holds(least), place.delay_ms)
             for n, (free, place) in enumerate(zip(room.free, room.offers.places, strict=True))
             if free[0] >= weight
         ]

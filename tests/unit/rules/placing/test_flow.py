@@ -65,7 +65,7 @@ def check(found: Placement, lots: Sequence[Lot], places: Sequence[Place]) -> Non
 @pytest.mark.parametrize("is_mixed", [False, True])
 def test_a_small_case_costs_as_little_as_by_brute_force(is_mixed: bool) -> None:
     methods = set()
-    for seed in some(range(3_000), 300):
+    for seed in (363, *some(range(3_000), 300)):
         lots, places = case(seed, is_mixed=is_mixed)
         offers = Offers(places)
         found = improved(lots, offers, greedy(lots, offers))
