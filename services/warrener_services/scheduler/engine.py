@@ -132,7 +132,8 @@ class Engine:
         for limit in tx.limits.kept(epochs):
             self.book.limits.keep(limit)
         read_scheduling_file(self.book, tx)
-        declare(tx, self.book.peers.name, self.book.limits)
+        declare(tx, self.book.peers.name, epochs, self.book.limits)
+        self.book.limits.is_declared = True
         self.book.fleet.restraints.take_in(tx.restraints.drains(), now)
         self._pull_back(tx, now)
         self._leave_out(tx, now)

@@ -62,9 +62,8 @@ def trade(
     """Change the portions of a scheduler; return, by limit, how much it may use now, and the size of its portion."""
     tx.shards.fence(epochs)
     tx.limits.turn()
-    shards = tx.shards.all()
-    owners, unowned = {row.owner for row in shards}, [row.shard for row in shards if row.owner is None]
-    left_behind = _used(tx, unowned)
+    by_shard = _owners(tx, scheduler, epochs)
+    owners, left_behind = {*by_shard.values()}, _used(tx, [shard for shard, one in by_shard.items() if one is None])
     if None not in owners:
         tx.limits.leave({owner for owner in owners if owner is not None})
     bounds = less_holds(tx.limits.all(), tx.limits.holds())
@@ -98,19 +97,26 @@ def inherit(tx: Transaction, scheduler: str, shards: Collection[int]) -> None:
         tx.limits.keep(scheduler, {name: one._replace(size=one.size + used[name]) for name, one in more.items()})
 
 
-def declare(tx: Transaction, scheduler: str, limits: OwnPortions) -> None:
+def declare(tx: Transaction, scheduler: str, shards: Collection[int], limits: OwnPortions) -> None:
     """Make the portions of a scheduler what its attempts use, once its book was read."""
     read_bounds(tx, limits)
     had = tx.limits.of(scheduler)
     if not had and not limits.used:
         return
     tx.limits.turn()
-    is_settled = all(row.owner is not None for row in tx.shards.all())
+    is_settled = None not in _owners(tx, scheduler, shards).values()
     sizes = {name: limits.used[name] for name in had.keys() | limits.used.keys()}
     if not is_settled:
         sizes = {name: max(size, had.get(name, _NONE).size) for name, size in sizes.items()}
     tx.limits.keep(scheduler, {name: Portion(size, limits.used[name]) for name, size in sizes.items()})
     limits.caps = {name: limits.used[name] for name, size in sizes.items() if size}  # unused ones are to be given back
+
+
+def _owners(tx: Transaction, scheduler: str, known: Collection[int]) -> dict[int, str | None]:
+    """Return the owner of each shard. One that names this scheduler has none, unless its book knows the shard."""
+    return {
+        row.shard: None if row.owner == scheduler and row.shard not in known else row.owner for row in tx.shards.all()
+    }
 
 
 def _used(tx: Transaction, shards: Collection[int]) -> Counter[str]:

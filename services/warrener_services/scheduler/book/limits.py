@@ -77,6 +77,8 @@ class OwnPortions:
     """When a task last took each of the limits that others wait for."""
     eased: deque[Condition] = field(default_factory=deque)
     """The conditions that may block less than at the last release."""
+    is_declared: bool = False
+    """Whether all that is in use has been read, and told to the other schedulers."""
     is_short: bool = False
     """Whether a trade is due: a larger portion would let tasks begin, or a bound has changed."""
 

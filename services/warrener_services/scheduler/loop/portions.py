@@ -59,6 +59,8 @@ class Portions:
     async def _trade(self) -> bool:
         """Trade once; return whether something can be given back as soon as it is free."""
         book = self._engine.book
+        if book.epochs != self._epochs or not book.limits.is_declared:
+            return False  # the book of the last session, or one that is half read, lacks attempts
         asked, name = book.limits.asked(), book.peers.name
         found = await self._store.transact(lambda tx: trade(tx, name, self._epochs, asked))
         if self._engine.book is not book:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
@@ -98,7 +99,7 @@ class Deployment:
             one.rows = list(tx.tasks.in_flight(epochs)) if epochs else []
             for row in one.rows:
                 one.limits.count(row.limits, 1)
-            declare(tx, one.name, one.limits)
+            declare(tx, one.name, epochs, one.limits)
 
         at_once(self._store.transact(load))
 
@@ -143,7 +144,7 @@ class Deployment:
             limits.wants.clear()
 
 
-@pytest.mark.parametrize("seed", some(range(1_000), 25))
+@pytest.mark.parametrize("seed", sorted({411, 691, *some(range(int(os.environ.get("TEST_LIMITS", "1000"))), 25)}))
 def test_schedulers_never_exceed_a_limit_together(seed: int) -> None:
     with memory_store(SHARDS) as store:
         at_once(store.transact(lambda tx: tx.limits.set(LimitRow("tape", MOST, "anna", "", NOW))))

@@ -183,7 +183,8 @@ def test_two_schedulers_that_each_have_one_of_two_limits_do_not_swap_them_for_ev
     had_both = set()
     for who in [*caps] * 12:
         asked = {name: (Portion(wanted=1, heaviest=1), cap) for name, cap in caps[who].items()}
-        found = rig.do(partial(trade, scheduler=who, epochs={}, asked=asked))
+        epochs = {row.shard: row.epoch for row in rig.do(lambda tx: tx.shards.all()) if row.owner == who}
+        found = rig.do(partial(trade, scheduler=who, epochs=epochs, asked=asked))
         caps[who] = {name: cap for name, (cap, _) in found.items()}
         assert all(sum(own[name] for own in caps.values()) <= 1 for name in asked)
         had_both |= {who} if all(caps[who].values()) else set()
@@ -194,7 +195,7 @@ def test_a_portion_that_was_kept_while_shards_moved_is_traded_though_nothing_use
     limits = rig.engine.book.limits
     rig.do(lambda tx: tx.limits.keep("scheduler-a", {"tape": Portion(1)}))
     rig.do(lambda tx: tx.shards.release({0: rig.epochs[0]}))
-    rig.do(lambda tx: declare(tx, "scheduler-a", limits))
+    rig.do(lambda tx: declare(tx, "scheduler-a", rig.epochs, limits))
     assert limits.asked() == {"tape": (Portion(), 0)}
 
 
@@ -209,3 +210,13 @@ async def test_a_scheduler_trades_what_it_has_inherited_though_it_never_asks(
         rig.engine.book.peers.others, rig.engine.book.limits.caps = frozenset({"scheduler-b"}), {"tape": 1}
         await until(traded.is_set, within_s=5)
         trading.cancel()
+
+
+@pytest.mark.parametrize("book", ["of the last session", "half read"])
+async def test_a_scheduler_gives_nothing_away_before_it_has_read_its_book(rig: Rig, book: str) -> None:
+    rig.do(lambda tx: tx.limits.keep("scheduler-a", {"tape": Portion(3)}))
+    rig.engine.book.limits.caps = {"tape": 1}
+    rig.engine.book.limits.is_declared = book != "half read"
+    epochs = rig.epochs if book == "half read" else rig.do(lambda tx: tx.shards.take(tx.shards.all(), "rig"))
+    await portions.Portions(rig.engine, rig.store, epochs, bool)._trade()
+    assert rig.do(lambda tx: tx.limits.of("scheduler-a")) == {"tape": Portion(3)}
