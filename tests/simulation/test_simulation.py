@@ -73,7 +73,9 @@ def test_a_broken_rule_is_found(mutation):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "seed", [51249, 51261], ids=["a damaged map follows another", "a map opens with the last part of its run"]
+    "seed",
+    [51249, 51261, 51163],
+    ids=["a damaged map follows another", "a map opens with the last part of its run", "a damaged task is cancelled"],
 )
 def test_a_seed_that_once_found_a_fault_finds_none(seed: int) -> None:
     assert "no violation" in simulate("--seed", seed).stdout

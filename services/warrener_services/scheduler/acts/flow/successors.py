@@ -101,7 +101,10 @@ def _is_cancelled(row: TaskRow) -> bool:
 
 def _is_heard(row: TaskRow) -> bool:
     """Tell whether others wait for the end of a cancelled task: clean-ups, or what follows an item."""
-    return row.parent is not None or is_said(row.policy, "cleaned")
+    try:
+        return row.parent is not None or policy_of(row.policy).cleaned
+    except ValueError:
+        return True  # a damaged row cannot tell, and its clean-up would wait for ever
 
 
 def _account(tick: Tick, row: TaskRow) -> None:
