@@ -99,7 +99,7 @@ def _by_flows(lots: Sequence[Lot], room: FreeRoom) -> Placement:
     found: list[Allotment] = []
     for weight in sorted({lot.candidate.need.slots for lot in lots}, reverse=True):
         left = {k: lot.tasks for k, lot in enumerate(lots) if lot.candidate.need.slots == weight}
-        for k, n, tasks, cost in _Network(lots, left, room, weight).solved():
+        for k, n, tasks, cost in _Network(lots, left, room).solved():
             one = lots[k].candidate
             if some := min(tasks, room.fits(one, n)):
                 room.take(one, n, some)
@@ -112,16 +112,16 @@ def _by_flows(lots: Sequence[Lot], room: FreeRoom) -> Placement:
 class _Network:
     """The flow of the lots of one weight. Its nodes are the places, the sink, the lots, and the cohorts."""
 
-    def __init__(self, lots: Sequence[Lot], numbers: Collection[int], room: FreeRoom, weight: int) -> None:
+    def __init__(self, lots: Sequence[Lot], numbers: Collection[int], room: FreeRoom) -> None:
         self._room, self._sink = room, len(room.free)
         self._first_hub = self._sink + 1 + len(lots)
         self._hubs: dict[tuple[Cohort, Amounts], int] = {}
         self._supplies: dict[int, int] = {}
         least = Amounts(*map(min, zip(*(lots[k].candidate.need for k in numbers), strict=True)))
         self._arcs = [
-            (n, self._sink, free.holds(least), place.delay_ms)
+            (n, self._sink, fits, place.delay_ms)
             for n, (free, place) in enumerate(zip(room.free, room.offers.places, strict=True))
-            if free[0] >= weight
+            if (fits := free.holds(least))
         ]
         for k in numbers:
             self._add(self._sink + 1 + k, lots[k])
