@@ -61,14 +61,15 @@ async def facebook(place: Place, tasks: int, seconds: float) -> dict[str, object
         "form": "full" if seconds >= FULL_S else f"short: {seconds:g} s of {FULL_S}",
         "in_flight_at_the_end": in_flight,
         "started": len(delays_s),
+        "asked": asked,
         "starts_per_s": round(len(delays_s) / elapsed_s, 1),
         "start_p50_s": percentile(delays_s, 50),
         "start_p99_s": p99_s,
         "cores": round(own_s / elapsed_s, 2),
         "servers_cores": round(servers_s / elapsed_s, 2),
         **figures,
-        "goal": "start_p99_s <= 1",
-        "met": p99_s <= 1 and len(delays_s) >= asked,
+        "goal": "start_p99_s <= 1, and started = asked",
+        "met": p99_s <= 1 and len(delays_s) == asked,
     }
 
 

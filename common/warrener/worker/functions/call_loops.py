@@ -18,6 +18,8 @@ from contextlib import suppress
 from time import perf_counter
 from typing import Any
 
+import structlog
+
 from warrener.errors import Cause, TaskFailed
 from warrener.performer import Assignment
 from warrener.rules.credit import MAX_BUNDLE
@@ -40,6 +42,8 @@ _A_TURN = MAX_BUNDLE
 They are reported together, a scheduler takes that report in one round, and an urgent task waits for the round."""
 
 _CLOSE_S = 1.0
+
+log = structlog.get_logger("warrener.worker")
 
 Start = Callable[[], Coroutine[Any, Any, Any]]
 Ended = Callable[[Any, BaseException | None], None]
@@ -121,6 +125,8 @@ class CallLoops:
         blocker = loop.steps.now
         if blocker is not None and loop.unanswered == BLOCKED:
             self._blocks(blocker)
+        if loop.unanswered == GIVEN_UP:
+            log.warning("an event loop stays blocked: the calls that wait on it are given up", calls=len(loop.calls))
         for call in loop.take_back():
             self._turning().give(call)
         for call in list(loop.calls):
@@ -193,7 +199,9 @@ class _Loop:
         self.calls: set[Call] = set()
         """The calls that were given to it and are not over."""
         self.steps = Steps()
-        self.unanswered = 0
+        self._has_answered = True
+        self._looks = 0
+        """The looks since the last question. The thread never writes it: it may answer in the middle of a look."""
         self._given: deque[Call] = deque()
         self._ended: deque[Call] = deque()
         self._is_woken = self._is_telling = False
@@ -202,6 +210,10 @@ class _Loop:
         self._loop = type(self._home)()
         self._thread = threading.Thread(target=self._serve, name="warrener-coroutines", daemon=True)
         self._thread.start()
+
+    @property
+    def unanswered(self) -> int:
+        return 0 if self._has_answered else self._looks
 
     @property
     def is_blocked(self) -> bool:
@@ -229,9 +241,10 @@ class _Loop:
 
     def look(self) -> None:
         """Ask the loop for a sign of life, and count the missing answers."""
-        if self.unanswered == 0:
+        if self._has_answered:
+            self._has_answered, self._looks = False, 0
             self._loop.call_soon_threadsafe(self._answer)
-        self.unanswered += 1
+        self._looks += 1
 
     def close(self) -> None:
         self._loop.call_soon_threadsafe(self._closing.set)
@@ -262,7 +275,7 @@ class _Loop:
             call.task.cancel()
 
     def _answer(self) -> None:
-        self.unanswered = 0
+        self._has_answered = True
 
     def _begin(self) -> None:
         self._is_woken = False

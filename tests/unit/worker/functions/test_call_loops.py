@@ -87,6 +87,18 @@ async def test_what_waits_on_a_loop_that_stays_blocked_is_lost_and_the_blocker_i
     assert await blocker == "late"
 
 
+async def test_a_loop_that_answers_before_the_look_is_over_is_not_blocked(monkeypatch: pytest.MonkeyPatch) -> None:
+    loop = call_loops._Loop()
+    await until(loop._loop.is_running)
+    with monkeypatch.context() as patch:  # as if its thread got its turn at that very moment
+        patch.setattr(loop._loop, "call_soon_threadsafe", lambda answer: answer())
+        for _ in range(call_loops.GIVEN_UP):
+            loop.look()
+    is_blocked = loop.is_blocked
+    loop.close()
+    assert not is_blocked
+
+
 async def test_a_call_that_is_cancelled_can_clean_up(blocking: Blocking) -> None:
     begun, cleaned = threading.Event(), threading.Event()
 
