@@ -2101,6 +2101,12 @@ components:
           maxItems: 5000
           title: Attempts
           type: array
+        unlisted:
+          default: 0
+          maximum: 1000000
+          minimum: 0
+          title: Unlisted
+          type: integer
         ended:
           items:
             $ref: '#/components/schemas/EndedLife'

@@ -131,6 +131,8 @@ class Heartbeat(Body):
     state: Literal["up", "draining", "leaving"] = "up"
     """`leaving` is the last heartbeat of a worker that stops as planned."""
     attempts: list[Held] = Field(default_factory=list, max_length=MOST_HELD)
+    unlisted: int = Field(default=0, ge=0, le=1_000_000)
+    """How many more attempts it holds: other heartbeats list them."""
     ended: list[EndedLife] = Field(default_factory=list, max_length=MOST_ENDED)
     """Lives of this worker that are over. Their attempts have stopped, unless `attempts` lists them."""
     digest: str = Field(default="", max_length=32)
@@ -157,6 +159,11 @@ class Heartbeat(Body):
         default_factory=dict, max_length=MOST_CACHED
     )
     """The environments or staged files at its site, each with the milliseconds that getting it again would take."""
+
+    @property
+    def holds(self) -> int:
+        """How many attempts the worker holds."""
+        return len(self.attempts) + self.unlisted
 
     def brief(self) -> Heartbeat:
         """Return the facts about the worker alone: the lists of each worker may have thousands of items."""

@@ -44,7 +44,7 @@ class FleetSeen:
         if beat.state == "leaving":
             self._beats.pop(beat.worker, None)
         elif beat.worker in self._beats or len(self._beats) < MOST_WORKERS:
-            self._beats[beat.worker] = _Heard(now_s, beat.brief(), len(beat.attempts))
+            self._beats[beat.worker] = _Heard(now_s, beat.brief(), beat.holds)
 
     def forget(self, now_s: float) -> None:
         """Forget senders that have been silent for long."""

@@ -23,7 +23,8 @@ from warrener.worker.slots import Slots
 LONGEST_S = 10.0
 """The longest time between heartbeats, however long leases are: a silent worker gets less work."""
 
-HELD_PER_HEARTBEAT = 5000
+HELD_PER_HEARTBEAT = 3000
+"""Attempts of an earlier life take up to 132 bytes each, and nobody reads more than `Heartbeat.MOST_BYTES`."""
 _WITH_PROGRESS = 8
 """How many times the room of another attempt one takes that says how far it is."""
 _KNOWN_HEARTBEATS = 1000
@@ -105,7 +106,7 @@ class Heartbeats:
 
     def answer_roll_call(self) -> None:
         self._due_now = True
-        self._leases.grown.set()
+        self._leases.shortened.set()
 
     def describe(self) -> None:
         """Send a heartbeat with the attributes now."""
@@ -123,18 +124,28 @@ class Heartbeats:
     async def send_heartbeat(self) -> bool:
         self._last_s = self._life.clock.boot_s()
         attempts = self._attempts()
+        parcels = list(_parcels(attempts))
+        ended = self._lives.ended(leaving=self.state == "leaving") if self.knows_all else []
+        # A scheduler takes all attempts of an ended life for lost that the same heartbeat does not list.
+        going_on = parcels.pop() if ended and len(parcels) == 1 else self._of_lives(ended, attempts)
+        if len(going_on) > HELD_PER_HEARTBEAT:
+            ended = []
         arrived = True
-        told = self.knows_all and len(attempts) <= HELD_PER_HEARTBEAT
-        ended = self._lives.ended(leaving=self.state == "leaving") if told else []
-        for some in _parcels(attempts):
-            for first in range(0, max(len(ended), 1), MOST_ENDED):
-                arrived = await self._send(some, ended[first : first + MOST_ENDED]) and arrived
+        for first in range(0, len(ended), MOST_ENDED):
+            arrived = await self._send(going_on, ended[first : first + MOST_ENDED], of=len(attempts)) and arrived
+        for some in parcels:
+            arrived = await self._send(some, [], of=len(attempts)) and arrived
         self._named += bool(ended)
         if ended and self._named >= TOLD_BEATS:
             await self._lives.forget_earlier()
         return arrived
 
-    async def _send(self, attempts: list[Held], ended: list[EndedLife]) -> bool:
+    def _of_lives(self, lives: Sequence[EndedLife], attempts: Sequence[Held]) -> list[Held]:
+        """Return the attempts that were granted to these lives, without their progress."""
+        boots, own = {life.boot for life in lives}, self._life.who.boot
+        return [held.model_copy(update={"progress": None}) for held in attempts if (held.boot or own) in boots]
+
+    async def _send(self, attempts: list[Held], ended: list[EndedLife], *, of: int) -> bool:
         self._seq += 1
         self._sent_s[self._seq] = self._life.clock.boot_s()
         while len(self._sent_s) > _KNOWN_HEARTBEATS:
@@ -145,7 +156,7 @@ class Heartbeats:
             site=who.site.name, host=who.host, member=self.member, slots=told.slots.offered,
             free=max(0, told.slots.open), load=max(0.0, told.load()), withheld=told.restraint.by_load,
             limit=told.restraint.limit,
-            state=self.state, attempts=attempts, ended=ended,
+            state=self.state, attempts=attempts, unlisted=of - len(attempts), ended=ended,
             digest=self.digest, attributes=told.attributes if describing else None,
             lost=self._lost_lanes.told(), isolates=who.kind is Kind.CALL, outlives=who.outlives,
             unproved=who.outlives and self._lives.unproved, beside=list(self.beside()),
@@ -178,16 +189,15 @@ class Heartbeats:
             left_s = min(ends_s, self._last_s + self._interval_s()) - self._life.clock.boot_s()
             if left_s <= 0:
                 return
-            self._leases.grown.clear()
+            self._leases.shortened.clear()
             try:
                 async with asyncio.timeout(max(left_s, 0.001)):
-                    await self._leases.grown.wait()
+                    await self._leases.shortened.wait()
             except TimeoutError:
                 pass
 
     def _interval_s(self) -> float:
-        shortest_s = min((work.order.lease_s for work in self._leases.held.values()), default=self._lease_s)
-        return max(0.1, min(shortest_s / 3, self._lease_s / 3, LONGEST_S))
+        return max(0.1, min(self._leases.shortest_s() / 3, self._lease_s / 3, LONGEST_S))
 
 
 def _parcels(attempts: list[Held]) -> Iterator[list[Held]]:

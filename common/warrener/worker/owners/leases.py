@@ -7,6 +7,7 @@ ends here before it ends at the owner, however long the answer took.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 
 import structlog
@@ -34,16 +35,29 @@ class Leases:
         self._outliving = performer if isinstance(performer, Outliving) else None
         self._changed = asyncio.Event()
         self.held: dict[AttemptRef, Work] = {}
-        self.grown = asyncio.Event()
-        """Set when an attempt is held anew: its lease may need earlier heartbeats."""
+        self.shortened = asyncio.Event()
+        """Set when an attempt is held whose lease may need earlier heartbeats."""
+        self._shortest_s = math.inf
+        self._looks_at_s = math.inf
+        """When `fence` looks next. Each look goes through all attempts, so a new one must not cause one in vain."""
 
     def hold(self, work: Work) -> None:
         """Keep an attempt's lease from now on."""
         self.held[work.ref] = work
         if self._lives.unproved and work.assignment.boot == self._life.who.boot:
             self._life.spawn(self._lives.prove(work.ref, work.assignment.token))
-        self.grown.set()
-        self._changed.set()
+        if work.order.lease_s < self._shortest_s:
+            self.shortened.set()
+        self._look_in_time(work)
+
+    def _look_in_time(self, work: Work) -> None:
+        if (fence_s := self._fence_s(work)) is not None and fence_s < self._looks_at_s:
+            self._changed.set()
+
+    def shortest_s(self) -> float:
+        """Return the length of the shortest lease, or infinity; `shortened` is set when a shorter one comes."""
+        self._shortest_s = min((work.order.lease_s for work in self.held.values()), default=math.inf)
+        return self._shortest_s
 
     async def provable(self) -> None:
         """Wait until a later life could prove the end of this one, where no lease would tell it.
@@ -72,6 +86,7 @@ class Leases:
         known_s = work.assignment.lease_until_s
         if known_s is None or until_s > known_s:
             work.assignment.lease_until_s = until_s
+            self._look_in_time(work)  # a job of an earlier life may have had none
             if self._outliving is not None:
                 self._life.spawn(self._tell_extended(self._outliving, work))
 
@@ -89,9 +104,11 @@ class Leases:
         while True:
             self._changed.clear()
             left_s = self._lose_the_late(lose)
+            # The loop's clock stands still while the host sleeps, the lease does not: look again every second.
+            pause_s = None if left_s is None else max(0.01, min(left_s, 1.0))
+            self._looks_at_s = math.inf if pause_s is None else self._life.clock.boot_s() + pause_s
             try:
-                # The loop's clock stands still while the host sleeps, the lease does not: look again every second.
-                async with asyncio.timeout(None if left_s is None else max(0.01, min(left_s, 1.0))):
+                async with asyncio.timeout(pause_s):
                     await self._changed.wait()
             except TimeoutError:
                 pass

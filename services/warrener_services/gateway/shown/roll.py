@@ -61,7 +61,7 @@ class Roll:
         if known is not None and known.beat.boot == beat.boot and 0 < known.beat.seq - beat.seq <= _LATE:
             return
         self._heard.pop(beat.worker, None)
-        self._heard[beat.worker] = _Heard(beat.brief(), len(beat.attempts), now)
+        self._heard[beat.worker] = _Heard(beat.brief(), beat.holds, now)
         if beat.attributes is not None:
             self._attributes[beat.worker] = beat.attributes
         self._look_for_unknown([beat.worker])
