@@ -75,10 +75,14 @@ class _Served:
     async def end(self, ref: list[Any], reason: Any) -> None:
         await self._target.end(Started(wire.read_ref(ref), ""), reason)
 
-    async def found(self, skip: int) -> Any:
-        """Return some of them, behind the first ones: their notes may be long."""
+    async def found(self, after: str) -> Any:
+        """Return some of them, behind the folder of this name: their notes may be long.
+
+        A number would not do: other workers remove their folders meanwhile, and a job that is passed over runs twice.
+        """
         some, size = [], 0
-        for job in (await self._target.found())[skip:]:
+        behind = (job for job in await self._target.found() if job.ref.file_name > after)
+        for job in sorted(behind, key=lambda job: job.ref.file_name):
             some.append((job.ref, job.note))
             size += len(job.note)
             if size > _PAGE_CHARACTERS:

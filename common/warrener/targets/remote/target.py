@@ -125,7 +125,7 @@ class RemoteTarget:
     async def found(self) -> Sequence[Started]:
         found: list[Started] = []
         size = 0
-        while some := await self._ask("found", skip=len(found)):
+        while some := await self._ask("found", after=found[-1].ref.file_name if found else ""):
             with understood():
                 found += [Started(wire.read_ref(ref), str(note)) for ref, note in some]
                 size += sum(_OF_A_JOB + len(note) for _, note in some)
