@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from json.encoder import encode_basestring_ascii as quoted
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import structlog
 
@@ -59,6 +59,20 @@ class _Told:
     extensions: list[Extension] = field(default_factory=list)
     limit: Limit | None = None
     proof: str | None = None
+
+    @property
+    def lists(self) -> tuple[list[Any], ...]:
+        """In the order in which a worker heeds them."""
+        return self.grants, self.refusals, self.extensions, self.receipts, self.stops
+
+    def take(self, number: int) -> _Told:
+        """Take the first answers out."""
+        first = _Told()
+        for ours, theirs in zip(self.lists, first.lists, strict=True):
+            theirs.extend(ours[:number])
+            del ours[:number]
+            number -= len(theirs)
+        return first
 
 
 class Outgoing:
@@ -174,12 +188,7 @@ class Outgoing:
             for some in _parcels(results, MOST_RUNS):
                 self._reply(queue, None, some)
         for (worker, boot), told in self._told.items():
-            body = Answers(
-                to=worker, boot=BootId(boot), grants=told.grants[:MOST_TOLD], refusals=told.refusals[:MOST_TOLD],
-                receipts=told.receipts[:MOST_TOLD], stops=told.stops[:MOST_TOLD],
-                extensions=told.extensions[:MOST_TOLD], limit=told.limit, heard=self._heard(worker), proof=told.proof,
-            )  # fmt: skip
-            self.loose.append(self._message(REPORTS, f"answers.{worker}", body, priority=9, expires=_ANSWERS_LIVE))
+            self._answer(worker, BootId(boot), told)
         for events in _parcels(self._run_events, _EVENTS_A_MESSAGE):
             self.posted.append((shard_of(events[0][0]), self._events("runs", [event for _, event in events])))
         whose = {run: _whose(run, runs.get(run)) for run in self.told_runs}
@@ -191,6 +200,22 @@ class Outgoing:
         self._accepted.clear()
         self._told.clear()
         self._woken.clear()
+
+    def _answer(self, worker: str, boot: BootId, told: _Told) -> None:
+        """Write the answers to one life of a worker, in as many messages as they need."""
+        number = sum(map(len, told.lists))
+        if number <= MOST_TOLD:
+            body = Answers(
+                to=worker, boot=boot, grants=told.grants, refusals=told.refusals, receipts=told.receipts,
+                stops=told.stops, extensions=told.extensions, limit=told.limit, heard=self._heard(worker),
+                proof=told.proof,
+            )  # fmt: skip
+            message = self._message(REPORTS, f"answers.{worker}", body, priority=9, expires=_ANSWERS_LIVE)
+            if len(message.body) <= MAX_BODY_BYTES or number <= 1:
+                self.loose.append(message)
+                return
+        for half in (told.take(number // 2), told):
+            self._answer(worker, boot, half)
 
     def _events(self, routing_key: str, events: Sequence[str]) -> Message:
         raw = f'{{"kind":"{Events.KIND}","events":[{",".join(events)}]}}'.encode()

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from datetime import timedelta
 from heapq import nlargest
 from itertools import islice
+from typing import TypeVar
 
 import structlog
 
@@ -24,15 +25,16 @@ from warrener_services.scheduler.book.peers import AGAIN_EVERY, ALONE_EVERY, AT_
 from warrener_services.scheduler.tick.tick import Tick
 
 log = structlog.get_logger(__name__)
+T = TypeVar("T")
 
 _MOST_LANES = 1_000
 """How many lanes a message names, those with the most work first. A longer message could not be read."""
 _MOST_QUEUED = 10_000
 _MOST_SITES = 1_000
 """The same for the sites of a lane: workflows can name any."""
-
-
-_MOST_WORKERS = 2_000
+_MOST_RESERVED = 200
+_OF_WORKERS_BYTES = 120_000
+"""The room of each table by worker. Of the workers beyond it the others hear nothing, and may order too much there."""
 
 
 def tell(tick: Tick) -> None:
@@ -44,19 +46,30 @@ def tell(tick: Tick) -> None:
     lanes = _lanes(tick)
     if since < AGAIN_EVERY and not (_worth_sharing(tick, lanes, since) if peers.others else not peers.has_told(lanes)):
         return
-    used = {worker: slots for worker, slots in tick.book.used.items() if slots > 0} if peers.others else {}
+    used = _some(((name, n) for name, n in tick.book.used.items() if n > 0), each_bytes=12) if peers.others else {}
     heard = tick.book.fleet.slots(tick.now)
     slots = {lane: heard[lane] for lane in islice(dict.fromkeys((*lanes, *heard)), _MOST_LANES)}
     heaviest = _heaviest(tick)
     described = {lane: _described(tick, lane, demand, heaviest.get(lane, 1)) for lane, demand in lanes.items()}
     speeds = ((worker.name, worker.speed) for worker in tick.book.fleet if worker.speed != 1)
     demand = Demand(
-        scheduler=peers.name, lanes=described, used=used, slots=slots, speeds=dict(islice(speeds, _MOST_WORKERS)),
-        resources=dict(islice(tick.book.resources.items(), _MOST_WORKERS)),
-        reserved=dict(islice(reserving.told(tick), _MOST_WORKERS // 10)),
+        scheduler=peers.name, lanes=described, used=used, slots=slots, speeds=_some(speeds, each_bytes=24),
+        resources=_some(tick.book.resources.items(), each_bytes=32),
+        reserved=dict(islice(reserving.told(tick), _MOST_RESERVED)),
     )  # fmt: skip
     tick.out.hint("demand", demand)
     peers.told(lanes, tick.now)
+
+
+def _some(by_worker: Iterable[tuple[str, T]], *, each_bytes: int) -> dict[str, T]:
+    """Return as many entries as a table has room for, if each takes so many bytes beside its name."""
+    found: dict[str, T] = {}
+    left = _OF_WORKERS_BYTES
+    for name, value in by_worker:
+        if (left := left - len(name) - each_bytes) < 0:
+            break
+        found[name] = value
+    return found
 
 
 def _worth_sharing(tick: Tick, lanes: dict[Lane, LaneDemand], since: timedelta) -> bool:
