@@ -81,6 +81,11 @@ class LaneDemand(Part):
     def total(self) -> int:
         return self.in_flight + self.ready
 
+    @property
+    def beside_reserves(self) -> int:
+        """How many of the slots in flight are not reserved ones; never below zero, whatever was said."""
+        return max(0, self.in_flight - self.in_reserve)
+
     def elsewhere(self, site: str) -> int:
         """Return how many of the slots in `queued` cannot be at a site."""
         return sum(number for place, number in self.sites.items() if place != site)

@@ -84,7 +84,7 @@ class Peers:
         words = {name: demand.lanes.get(lane, _NONE) for name, demand in self._present(now)} | {self.name: own}
         given = self._shares(lane, slots, own.total, now, own.weight)
         return {
-            name: Stake(given[name], one.in_flight - one.in_reserve)
+            name: Stake(given[name], one.beside_reserves)
             if one.idle_since is None
             else Stake(given[name], 0, one.idle_since.timestamp(), one.next_slots)
             for name, one in words.items()

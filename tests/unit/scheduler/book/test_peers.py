@@ -265,3 +265,8 @@ def test_an_impossible_site_of_a_run_keeps_no_other_demand_from_being_told(alone
     said = told(alone)[-1]
     assert (said.lanes["job"].queued, said.lanes["job"].sites) == (2, {})
     assert decode(said.KIND, encode(said), Demand) == said
+
+
+def test_a_demand_with_more_in_reserve_than_in_flight_frees_no_slots(rig: Rig) -> None:
+    hear(rig, Demand(scheduler="there", lanes={LANE: LaneDemand(in_flight=1, ready=0, in_reserve=1000)}))
+    assert rig.engine.book.peers.stakes(LANE, 10, rig.now)["there"].taken == 0

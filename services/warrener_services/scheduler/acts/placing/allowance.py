@@ -42,7 +42,7 @@ class Allowance:
             theirs = [one.lanes[lane] for one in book.peers.demands(tick.now) if lane in one.lanes]
             self._all -= sum(one.in_flight for one in theirs)
             share = self._strict_share(slots) if is_strict(book, lane) else self._share(slots)
-            slots = min(share, slots - sum(one.in_flight - one.in_reserve for one in theirs)) if held else share
+            slots = min(share, slots - sum(one.beside_reserves for one in theirs)) if held else share
         self.credit = credit(
             slots=slots, in_flight=self._in_flight, per_second=0 if self.reserves else load.per_second,
             ending=load.endings.soon(tick.now, book.in_flight),
