@@ -7,6 +7,7 @@ from datetime import timedelta
 from typing import TypeVar
 
 from warrener.ids import RunId
+from warrener.states import State
 from warrener.store.intents import Intent
 from warrener.store.tasks import TaskRow
 from warrener_services.scheduler.acts.placing.review import review
@@ -71,11 +72,18 @@ def look_around(tick: Tick) -> None:
             tick.runs.halfway.append("scheduler.intent-begun")
     due_limit = _DUE + len(book.aside)
     due = tick.tx.tasks.due(book.epochs, tick.now, due_limit)
-    for row in _each(tick, sound(book, due, tick.now), lambda row: row.ref):
+    for row in _workable(tick, due):
         on_due(tick, row)
     look_at_stranded(tick)
     if limit in (len(accepted), len(wanted)) or len(due) == due_limit or tick.full or tick.changes.wanted:
         book.look_at = tick.now  # there may be more
+
+
+def _workable(tick: Tick, due: Sequence[TaskRow]) -> Iterator[TaskRow]:
+    """Yield the sound rows, and all cancelled ones: a cancel is how a person gets rid of a damaged task."""
+    yield from _each(tick, [row for row in due if row.state is State.CANCELLING], lambda row: (*row.ref, "cancel"))
+    others = [row for row in due if row.state is not State.CANCELLING]
+    yield from _each(tick, sound(tick.book, others, tick.now), lambda row: row.ref)
 
 
 def _in_order(tick: Tick, wanted: Sequence[Intent]) -> Iterator[Intent]:

@@ -129,7 +129,7 @@ class Tick:
     def move(self, row: TaskRow, what: Move, **fields: Any) -> None:
         """Move a task and set the fields that change with it. Raises IllegalMove, and changes nothing."""
         after = move(row.state, what)
-        throttle = self._throttle_of(row.run) if is_said(row.policy, "groups") else None
+        throttle = self.throttle_of(row.run) if is_said(row.policy, "groups") else None
         was_going = throttle is not None and is_going(row)
         self.note(row)
         self.book.leave(row)
@@ -191,9 +191,9 @@ class Tick:
 
     def room_for(self, row: TaskRow) -> float:
         """Return how many more tasks like this one may go on in their run."""
-        return self._throttle_of(row.run).room(row) if is_said(row.policy, "groups") else math.inf
+        return self.throttle_of(row.run).room(row) if is_said(row.policy, "groups") else math.inf
 
-    def _throttle_of(self, run: RunId) -> Throttle:
+    def throttle_of(self, run: RunId) -> Throttle:
         """Return the throttle of a run; when it is first asked for, the tasks that go on are counted."""
         throttle = self.book.throttles.get(run)
         if throttle is None:

@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
-from rig import Hand, Rig, job
+from typing import Any
+
+import pytest
+
+from rig import Hand, Rig, begin, call, finish, job
 from warrener.errors import Cause
+from warrener.ids import RunId
 from warrener.kinds import Kind
 from warrener.messages.reports import Outcome
+from warrener.runs import RunState
 from warrener.states import State
+from warrener.store import Changes
+from warrener.store.intents import Wish
 
 
 def test_a_row_that_nothing_can_be_done_with_is_left_aside(rig: Rig, worker: Hand) -> None:
@@ -47,3 +55,62 @@ def test_a_ready_task_that_was_left_aside_is_found_once_it_is_mended(rig: Rig) -
     rig.hire(Hand("job-a", Kind.JOB))
     rig.wait(seconds=1)
     assert rig.task(run).state is State.ORDERED
+
+
+def damage(rig: Rig, name: str) -> None:
+    rig.do(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET policy = '{' WHERE name = ?", (name,)))
+
+
+def cancel(rig: Rig, run: RunId) -> None:
+    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "cancel", rig.now, None, None)])))
+    rig.wait(seconds=1)
+
+
+@pytest.mark.parametrize("is_read_anew", [False, True])
+@pytest.mark.parametrize(
+    ("tasks", "top"),
+    [
+        ({"bad": job()}, {}),
+        ({"bad": call(), "back": call(undo={"of": "bad"})}, {}),
+        ({"bad": job(for_each={"over": [1, 2]})}, {}),
+        ({"a": call(), "bad": call(), "last": call(needs=["bad"])}, {"finally": ["bad", "last"]}),
+    ],
+    ids=["a running job", "a call with an undo", "a map", "a closing task"],
+)
+def test_one_cancel_ends_a_run_with_a_damaged_task(
+    rig: Rig, worker: Hand, caller: Hand, tasks: dict[str, Any], top: dict[str, Any], *, is_read_anew: bool
+) -> None:
+    run = begin(rig, tasks, **top)
+    rig.wait(seconds=1)
+    if "job" in tasks["bad"]:
+        rig.grant(worker, rig.take_order("bad[0]" if "for_each" in tasks["bad"] else "bad"))
+    damage(rig, "bad")
+    if is_read_anew:
+        rig.own()
+    cancel(rig, run)
+    for _ in range(5):
+        rig.wait(seconds=10)
+    assert rig.run(run).state == RunState.CANCELLED
+
+
+def test_a_cancel_brings_no_damaged_row_into_the_book(rig: Rig, worker: Hand) -> None:
+    run, grant = rig.start(worker)
+    damage(rig, "a")
+    rig.own()
+    cancel(rig, run)
+    rig.deliver(worker.report(grant))
+    assert not rig.engine.book.in_flight
+    rig.wait(minutes=1)
+    assert rig.run(run).state == RunState.CANCELLED
+
+
+@pytest.mark.parametrize("code", [0, 1])
+def test_a_damaged_task_fails_with_its_inner_run_and_makes_room(rig: Rig, caller: Hand, code: int) -> None:
+    tasks = {"bad": {"workflow": "inner"}, "held": call(delay="3s")}
+    run = begin(rig, tasks, max_parallel=1, workflows={"inner": {"tasks": {"x": call()}}})
+    for _ in range(5):
+        rig.wait(seconds=1)
+    damage(rig, "bad")
+    finish(rig, caller, "x", code=code)
+    rig.wait(seconds=1)
+    assert rig.states(run) == {"bad": State.FAILED, "held": State.ORDERED}

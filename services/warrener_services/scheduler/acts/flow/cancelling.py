@@ -9,6 +9,7 @@ from warrener.kinds import Kind
 from warrener.lanes import app_of
 from warrener.states import Move, State
 from warrener.store.tasks import TaskRow
+from warrener_services.scheduler.book.soundness import fault_of
 from warrener_services.scheduler.tick.tick import Tick
 
 from .children import stop_child
@@ -24,7 +25,7 @@ def cancel_task(tick: Tick, row: TaskRow, reason: str | None, *, everything: boo
     """
     was = row.state
     one = tick.book.maps.get(row.ref)
-    if was is State.DEFERRED and one is not None and one.row.ended < one.row.made:
+    if was is State.DEFERRED and one is not None and one.row.ended < one.row.made and fault_of(row) is None:
         tick.note(row)
         row.cause, row.message, one.stops = Cause.CANCELLED, reason, True
         tick.book.maps.look_at(row.ref)
@@ -39,7 +40,10 @@ def cancel_task(tick: Tick, row: TaskRow, reason: str | None, *, everything: boo
     due_at = row.due_at if row.due_at is not None and not direct else tick.now + CONFIRM
     if row.boot is None:
         tick.book.leases.pop(row.ref, None)
+    is_damaged = row.ref not in tick.book.in_flight
     tick.move(row, Move.CANCEL, due_at=due_at, message=reason)
+    if is_damaged:
+        tick.book.leave(row)  # it stays out of the book, whose rows are read unchecked, and ends when it is due
     if row.boot is not None:
         tick.out.stop(row, "cancelled")
     elif not direct:  # the order must be claimed, and the claim will be refused

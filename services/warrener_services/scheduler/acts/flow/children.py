@@ -27,6 +27,7 @@ from warrener_services.scheduler.acts.placing.bodies import next_body, policy_fo
 from warrener_services.scheduler.acts.submissions import expand
 from warrener_services.scheduler.tick.tick import Tick
 
+from .damaged import fail_damaged
 from .repeating import begins_again
 
 _A_RUN, _A_TASK = 1_500_000, 50_000
@@ -191,6 +192,8 @@ def end_parent(tick: Tick, child: RunRow) -> None:
         return  # by now, another run works for it
     if row.cause == Cause.CANCELLED:
         tick.move(row, Move.CANCEL, message=f"its run {child.id} was cancelled with it")
+        return
+    if fail_damaged(tick, row):
         return
     if child.state == RunState.SUCCEEDED:
         output = _outputs(tick, child)

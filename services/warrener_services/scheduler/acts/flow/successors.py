@@ -17,6 +17,7 @@ from warrener.store.tasks import TaskRow
 from warrener.workflows.fields.policy import is_said, policy_of
 from warrener.workflows.packed import Ends, chosen_case, is_wanted, rendered
 from warrener_services.scheduler.acts.sections import written
+from warrener_services.scheduler.book.soundness import fault_of
 from warrener_services.scheduler.tick.alerts import task_recovered
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -50,9 +51,7 @@ def follow(tick: Tick) -> None:
             row, need = tick.row(loaded), ends[TaskRef(loaded.run, upstream)]
             if row.state is State.SUCCEEDED and may_excuse(row, condition):
                 _excuse(tick, need, row)
-            if not is_joining(row) or (
-                _is_cancelled(need) and need.parent is None and not is_said(row.policy, "cleans")
-            ):
+            if not is_joining(row) or (_is_cancelled(need) and not _hears(row, need)):
                 continue
             if condition == EACH and is_followed(tick, need):
                 continue  # it was taken in when its first items were there
@@ -105,6 +104,13 @@ def _is_heard(row: TaskRow) -> bool:
         return row.parent is not None or policy_of(row.policy).cleaned
     except ValueError:
         return True  # a damaged row cannot tell, and its clean-up would wait for ever
+
+
+def _hears(row: TaskRow, cancelled: TaskRow) -> bool:
+    """Tell whether a task waits for the end of a cancelled one; a damaged closing task is cancelled like any other."""
+    if cancelled.parent is not None or is_said(row.policy, "cleans"):
+        return True
+    return is_said(row.policy, "closes") and fault_of(cancelled) is not None
 
 
 def _account(tick: Tick, row: TaskRow) -> None:
