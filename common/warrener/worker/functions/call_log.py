@@ -54,6 +54,10 @@ class _Way:
                 with suppress(RuntimeError):  # the loop is closed: no worker keeps the log any more
                     self._loop.call_soon_threadsafe(self._hand_over)
 
+    def catch_up(self) -> None:
+        if self._waiting and threading.get_ident() == self._thread:
+            self._hand_over()
+
     def _hand_over(self) -> None:
         with self._changed:
             waiting, self._waiting, self._size = self._waiting, [], 0
@@ -123,6 +127,8 @@ class _Logged(logging.Handler):
         super().__init__()
         self._way = way
         self.setFormatter(logging.Formatter(FORMAT))
+        # Filters come before the lock, which a call may hold while it waits for the worker's loop.
+        self.addFilter(lambda record: not _is_no_call(record))
 
     def emit(self, record: logging.LogRecord) -> None:
         assignment = printing.get()
@@ -141,6 +147,7 @@ class _Capture:
     """The stand-ins for the streams, in place while at least one worker of calls runs in this process."""
 
     def __init__(self) -> None:
+        self.way: _Way | None = None
         self._users = 0
         self._real: tuple[Any, Any] = (None, None)
         self._handler: logging.Handler | None = None
@@ -150,7 +157,8 @@ class _Capture:
         self._users += 1
         if self._users > 1:
             return
-        way, root = _Way(), logging.getLogger()
+        way = self.way = _Way()
+        root = logging.getLogger()
         self._real = sys.stdout, sys.stderr
         sys.stdout, sys.stderr = _LogStream(way, "stdout", sys.stdout), _LogStream(way, "stderr", sys.stderr)
         self._others = list(root.handlers)
@@ -163,6 +171,7 @@ class _Capture:
         self._users -= 1
         if self._users:
             return
+        self.way = None
         sys.stdout, sys.stderr = self._real
         for handler in self._others:
             handler.removeFilter(_is_no_call)
@@ -171,6 +180,12 @@ class _Capture:
 
 
 _capture = _Capture()
+
+
+def hear_out() -> None:
+    """Put all that calls have printed so far into their logs; for the worker's loop, before it ends them."""
+    if _capture.way is not None:
+        _capture.way.catch_up()
 
 
 @contextmanager

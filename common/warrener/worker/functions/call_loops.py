@@ -23,6 +23,7 @@ import structlog
 from warrener.errors import Cause, TaskFailed
 from warrener.performer import Assignment
 from warrener.rules.credit import MAX_BUNDLE
+from warrener.worker.functions.call_log import hear_out
 from warrener.worker.functions.own_context import Steps, in_own_context
 
 LOOK_S = 1.0
@@ -252,7 +253,9 @@ class _Loop:
             self._thread.join(_CLOSE_S)
 
     def _hand_over(self) -> None:
-        for _ in range(min(len(self._ended), _A_TURN)):
+        number = min(len(self._ended), _A_TURN)
+        hear_out()
+        for _ in range(number):
             call = self._ended.popleft()
             self.calls.discard(call)
             call.end()

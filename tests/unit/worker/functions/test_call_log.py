@@ -6,6 +6,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
+import threading
+from functools import partial
 from io import TextIOWrapper
 from pathlib import Path
 from typing import Any
@@ -13,11 +15,13 @@ from typing import Any
 import pytest
 
 from owner import Owner
+from waiting import until
 from warrener.files.site import Site
 from warrener.ids import BootId
 from warrener.kinds import Kind
 from warrener.performer import Assignment
-from warrener.worker.functions.call_log import kept_as_logs
+from warrener.worker.functions.call_log import _capture, kept_as_logs
+from warrener.worker.functions.call_loops import CallLoops
 from warrener.worker.functions.threads import CallThreads
 from warrener.worker.functions.worker import CallPerformer, Worker
 
@@ -106,3 +110,29 @@ async def test_streams_may_be_used_as_contexts_and_for_bytes() -> None:
             assert (await call(performer, "writes_otherwise"))["stdout"] == "a,b\nbytes\ntext\n"
     performer.close()
     threads.shutdown()
+
+
+async def test_a_call_that_ends_with_others_is_heard_before_its_end() -> None:
+    told: list[str] = []
+    loops, over = CallLoops(lambda _: None), threading.Event()
+
+    async def do(what: Any) -> None:
+        what()
+
+    with kept_as_logs():
+        for name, what in {"a": list, "b": partial(sys.stdout.write, "words of b"), "c": over.set}.items():
+            order = Owner().make(kind=Kind.CALL)
+            one = Assignment(order, Site("s", Path()), "0" * 32, BootId("b"), None, lambda _, text: told.append(text))
+            loops.begin(one, partial(do, what), lambda *_, name=name: told.append(name))
+        assert over.wait(60)  # this loop stands still until a and b have ended
+        await until(lambda: len(told) == 4)
+    loops.close()
+    assert told.index("words of b") < told.index("b")
+
+
+async def test_the_worker_logs_while_a_call_waits_within_the_handler() -> None:
+    own = threading.Thread(target=logging.getLogger("warrener.worker").warning, args=["alive"])
+    with kept_as_logs(), _capture._handler.lock:
+        own.start()
+        own.join(10)
+        assert not own.is_alive()
