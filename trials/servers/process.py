@@ -167,8 +167,12 @@ class Process:
 
     def freeze(self) -> None:
         """Stop it with all its descendants; return when none of their threads runs any more."""
-        self.send(signal.SIGSTOP)
-        self.wait_until(lambda: all(map(_stands_still, [*descendants(self.pid), self.pid])))
+
+        def is_frozen() -> bool:
+            self.send(signal.SIGSTOP)  # each time: a child may be born while the others are being counted
+            return all(map(_stands_still, [*descendants(self.pid), self.pid]))
+
+        self.wait_until(is_frozen)
 
     def thaw(self) -> None:
         """Let what is frozen go on."""
