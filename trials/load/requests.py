@@ -100,6 +100,10 @@ class Load:
         definition: Definition = getattr(workflows, flavour)(self._history)
         return self._request(definition, {"seconds": seconds, "code": 3 if fails else 0})
 
+    def pinned(self, host: str) -> Request:
+        """Return a short job that only this host may do."""
+        return self._request(workflows.pinned(self._history, host), {})
+
     def alike(self, flavour: str) -> Iterator[Request]:
         """Yield short runs of one flavour without end."""
         while True:

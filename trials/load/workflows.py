@@ -31,6 +31,12 @@ def job(history: str) -> Definition:
 
 
 @cache
+def pinned(history: str, host: str) -> Definition:
+    """One short job that only this host may do."""
+    return _defined("pinned", {"first": {"requires": f"host == '{host}'", **_job(history, _RESULT)}})
+
+
+@cache
 def call(history: str) -> Definition:
     """One short call."""
     return _defined("call", {"double": {"call": _call("{{ params.n }}", "double", history)}})

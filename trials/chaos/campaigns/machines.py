@@ -149,6 +149,8 @@ async def _bring_back(campaign: Campaign, loss: _Loss) -> None:
         await asyncio.to_thread(campaign.deployment.power_on, loss.host)
     else:
         await asyncio.to_thread(loss.host.heal)
+    # Other work avoids a host with a strike as long as there is room elsewhere.
+    await campaign.traffic.one(campaign.load.pinned(loss.host.name))
     took_s = await campaign.first_start(lambda line: line["host"] == loss.host.name, back_s, within_s=60)
     campaign.figure(f"{loss.way}: works again, s", took_s, target=loss.host.name)
 
