@@ -48,6 +48,18 @@ async def hosts(campaign: Campaign) -> None:
         await _watch(campaign, losses)
         await _judge(campaign, losses)
         await asyncio.gather(*(_bring_back(campaign, loss) for loss in losses))
+        if left > 0:
+            await _let_lost_work_end(campaign)
+
+
+async def _let_lost_work_end(campaign: Campaign) -> None:
+    """Wait for the work that was placed anew: else it piles up, until half of the hosts have no slots for it."""
+
+    async def has_ended() -> bool:
+        again = "SELECT 1 FROM tasks WHERE name = 'long' AND attempt > 1 AND finished_at IS NULL"
+        return not await campaign.eye.rows(again)
+
+    await campaign.until(has_ended, within_s=90)
 
 
 async def _victims(campaign: Campaign, count: int) -> Sequence[Host]:
