@@ -120,9 +120,12 @@ def test_a_run_is_cancelled_beside_its_damaged_task_which_frees_no_slots(damage:
     rig.grant(worker, rig.take_order("a"))
     rig.do(lambda tx: tx.tasks._connection.exec_driver_sql(f"UPDATE tasks SET {damage} WHERE n = 0"))
     rig.crash()
+    lane = rig.engine.book.lanes["job"]
+    before = lane.in_flight
     rig.deliver(CancelRuns(owner="me", runs=[run]))
-    assert rig.states(run) == {"a": "cancelling", "b": "cancelled"}
-    assert rig.engine.book.lanes["job"].in_flight == 1
+    assert (rig.states(run), lane.in_flight) == ({"a": "cancelling", "b": "cancelled"}, before)
+    rig.wait(minutes=1)
+    assert (rig.run(run).state, lane.in_flight) == ("cancelled", 0)
 
 
 def test_a_task_that_adds_others_beside_a_damaged_one_fails_and_says_why(rig: Rig, worker: Hand) -> None:
