@@ -207,7 +207,7 @@ class Book:
                 self.ready.pop(spilled.ref, None)
         elif row.state in IN_FLIGHT:
             self.in_flight[row.ref] = row
-            self._fill(row, abs(row.weight))  # a cancel may bring in a damaged row, which must free no slots
+            self._fill(row, row.weight)
             if row.limits:
                 self.limits.count(row.limits, 1)
 
@@ -217,7 +217,7 @@ class Book:
             if self.ready.pop(row.ref, None) is not None:
                 self.lines.stir(row.line).discard(row.ref)
         elif self.in_flight.pop(row.ref, None) is not None:
-            self._fill(row, -abs(row.weight))
+            self._fill(row, -row.weight)
             if row.limits:
                 self.limits.count(row.limits, -1)
 
