@@ -520,7 +520,10 @@ async def test_a_fenced_scheduler_begins_again_and_writes_nothing_meanwhile(worl
     async with world.scheduler("one"):
         await world.work("a")
         rows = await world.store.read(lambda tx: tx.shards.all())
-        await world.store.transact(lambda tx: tx.shards.take(tx.shards.all(), "thief"))
+        await until(  # a beat of their owner between reading and taking foils the theft
+            lambda: world.store.transact(lambda tx: tx.shards.take(tx.shards.all(), "thief")),
+            lambda taken: len(taken) == SHARDS,
+        )
         await world.submit("b")
         await wait_for_owner(world, "one")  # the thief never beats: its lease runs out
         await world.accepted("b")
