@@ -6,6 +6,7 @@ import asyncio
 import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from itertools import cycle
 from pathlib import Path
 from random import Random
 
@@ -15,6 +16,9 @@ from trials.servers.sshd import SshServer
 from trials.servers.stack import Fleet
 
 _WORKER = "job_submission"
+_FAULTS_IN_A_ROW = 10
+_CALM_S = 130.0
+"""A login may have to wait a minute, and a batch in doubt takes another one, which begins anew with each cut."""
 
 
 @asynccontextmanager
@@ -44,7 +48,7 @@ async def cluster(folder: Path, rng: Random) -> AsyncIterator[Fleet]:
 
 
 async def _break(fleet: Fleet, sshd: SshServer, slurm: SlurmServer, rng: Random) -> None:
-    while True:
+    for calm_s in cycle([0.0] * (_FAULTS_IN_A_ROW - 1) + [_CALM_S]):
         await asyncio.sleep(rng.uniform(3, 10))
         match rng.choice(("worker", "connection", "controller")):
             case "worker":
@@ -59,3 +63,4 @@ async def _break(fleet: Fleet, sshd: SshServer, slurm: SlurmServer, rng: Random)
                     await asyncio.sleep(rng.uniform(1, 4))
                 finally:
                     slurm.controller.thaw()
+        await asyncio.sleep(calm_s)
