@@ -112,6 +112,14 @@ async def test_another_life_settles_a_submission_that_was_left_in_doubt(slurm, t
     assert (await printed(later, started))["stdout"] == "1\n"
 
 
+async def test_a_batch_in_doubt_that_has_not_begun_is_found_by_its_name(slurm, tmp_path, job) -> None:
+    reach = Broken(slurm.env, arrives=True)
+    target = batch_target(tmp_path / "site", slurm.env, reach=reach, options=["--hold"])
+    await start(target, job(COUNTS))
+    assert not (target.folder_of(REF) / "owner").exists()
+    assert reach.submitted == 1
+
+
 async def test_a_batch_that_is_submitted_again_by_hand_runs_once(slurm, target, job, tmp_path) -> None:
     started = await start(target, job(COUNTS))
     (batch,) = (tmp_path / "site" / "batches").glob("wr*")

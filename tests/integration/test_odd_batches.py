@@ -194,10 +194,24 @@ async def test_all_attempts_of_a_batch_in_doubt_wait_if_slurm_takes_none(slurm, 
         assert (await end_of(later, await start(later, job("true"), ref=ref))).exit_code == 0
 
 
+async def test_a_job_that_has_begun_ends_the_doubt_of_its_batch_at_once(again, job, tmp_path) -> None:
+    first = again()
+    await end_of(first, await start(first, job("true")))
+    submitted = batches(tmp_path)[0] / "submitted"
+    number = submitted.read_text()
+    submitted.unlink()
+    later = again(patience=QUICK._replace(doubt=3600))
+    starting = asyncio.create_task(start(later, job("true")))
+    await until(starting.done)
+    assert (await end_of(later, await starting)).exit_code == 0
+    assert submitted.read_text() == number
+
+
 async def test_one_that_has_run_does_not_run_again_though_its_batch_is_refused(slurm, again, job, tmp_path) -> None:
     first = again()
     await end_of(first, await start(first, job(*shell("echo ran >> count"))))
     (batches(tmp_path)[0] / "submitted").unlink()
+    (first.folder_of(REF) / "owner").write_text("damaged")
 
     def forgets(question: Question[Any]) -> Answer | None:
         return Answer(1, err="Slurm temporarily unable") if question.argv[0] == "sbatch" else knows_nothing(question)

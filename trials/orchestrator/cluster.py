@@ -18,7 +18,7 @@ from trials.servers.stack import Fleet
 _WORKER = "job_submission"
 _FAULTS_IN_A_ROW = 10
 _CALM_S = 130.0
-"""A login may have to wait a minute, and a batch in doubt takes another one, which begins anew with each cut."""
+"""A login may have to wait a minute, and a batch in doubt may take another one, which begins anew with each cut."""
 
 
 @asynccontextmanager

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 from collections.abc import Callable, Collection
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -46,6 +47,10 @@ class InMemory:
 
     def __init__(self) -> None:
         self.sizes: list[int] = []
+        self.begun: dict[str, str] = {}
+
+    def begun_as(self, name: str) -> str | None:
+        return self.begun.get(name)
 
     def make(self, attempts: Collection[Attempt]) -> KeptBatch:
         self.sizes.append(len(attempts))
@@ -118,6 +123,38 @@ async def test_one_that_comes_alone_is_submitted_at_once() -> None:
     reach, folders = Scripted(takes_all), InMemory()
     await submit_in_a_stream(submitter(reach, folders, lambda: Present(0, 0)), 3, every_s=20.0)
     assert reach.times("sbatch") == pytest.approx([0.2, 20.2, 40.2])
+
+
+@virtual
+async def test_batches_whose_jobs_have_begun_are_confirmed_while_the_batch_system_is_silent() -> None:
+    reach, folders = Scripted(lambda _, __: Answer(None)), InMemory()
+    to = submitter(reach, folders, lambda: Present(0, 0))
+    late, early, behind = (folders.make([attempt(number)]) for number in range(3))
+    confirming = asyncio.create_task(to.confirm(late))
+    await asyncio.sleep(100)
+    folders.begun[early.batch.name] = "8"
+    assert await asyncio.wait_for(to.confirm(early), 1) == replace(early, id="8")
+    asyncio.get_running_loop().call_later(5, folders.begun.update, {behind.batch.name: "9"})
+    assert await asyncio.wait_for(to.confirm(behind), 5 + AS_USUAL.doubt) == replace(behind, id="9")
+    assert not confirming.done()
+    folders.begun[late.batch.name] = "7"
+    assert await asyncio.wait_for(confirming, AS_USUAL.doubt) == replace(late, id="7")
+    assert not reach.times("sbatch")
+
+
+@pytest.mark.parametrize(
+    ("owner", "number"),
+    [("{} 1 77_1 node", "77"), ("", None), ("damaged", None), ("wr000000000000 1 77_1", None), ("{} 1 x", None)],
+)
+def test_only_a_job_of_its_own_proves_a_batch(tmp_path: Path, owner: str, number: str | None) -> None:
+    folders, attempts = BatchFolders(tmp_path / "batches"), [tmp_path / "waits", tmp_path / "taken"]
+    for folder in attempts:
+        folder.mkdir()
+        (folder / "spec").touch()
+    name = folders.make([Attempt(folder, (), has_secrets=False) for folder in attempts]).batch.name
+    (tmp_path / "taken" / "owner").write_text(owner.format(name))
+    assert folders.begun_as(name) == number
+    assert not (tmp_path / "waits" / "owner").exists()
 
 
 @virtual
@@ -217,6 +254,7 @@ def test_a_batch_that_a_job_has_damaged_is_left_out(tmp_path: Path, text: str) -
     (tmp_path / "wr000000000001").mkdir()
     (tmp_path / "wr000000000001" / "batch.json").write_text(text)
     assert not list(BatchFolders(tmp_path).all())
+    assert BatchFolders(tmp_path).begun_as("wr000000000001") is None
 
 
 def test_a_batch_goes_from_a_disk_that_has_no_room_for_another_name(tmp_path: Path) -> None:

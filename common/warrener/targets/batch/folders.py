@@ -22,6 +22,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
+from typing import Any
 
 import structlog
 
@@ -30,13 +31,18 @@ from warrener.files.removal import empty_aside, set_aside
 from warrener.targets import runner
 from warrener.targets.attempt_folder import bring_to_disk
 from warrener.targets.batch import member
+from warrener.targets.batch.signs import owner_of
 from warrener.targets.batch.system import Batch
 
 log = structlog.get_logger(__name__)
 
+MOST_MEMBERS = 500
 _NAME = re.compile(r"wr[0-9a-z]{12}")
+_NUMBER = re.compile(r"[0-9]{1,20}")
+"""The number of a batch, with which those of its jobs begin."""
 _ALPHABET = "0123456789abcdefghijklmnopqrstuvwxyz"
 _MOST_BYTES = 4 * 1024 * 1024
+_DAMAGED = (OSError, ValueError, KeyError, TypeError, RecursionError)
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +95,7 @@ class BatchFolders:
         if self._folder.is_dir():
             for name in sorted(path.name for path in self._folder.iterdir()):
                 if _NAME.fullmatch(name):
-                    with contextlib.suppress(OSError, ValueError, KeyError, TypeError, RecursionError):
+                    with contextlib.suppress(*_DAMAGED):
                         yield self._read(name)
 
     def removed(self, folders: Mapping[str, str]) -> Collection[str]:
@@ -101,6 +107,15 @@ class BatchFolders:
             return ours.difference(os.listdir(self._folder))  # noqa: PTH208 - names only
         except OSError:
             return ()
+
+    def begun_as(self, name: str) -> str | None:
+        """Return the number of a batch if one of its jobs has taken an attempt; None proves nothing."""
+        with contextlib.suppress(*_DAMAGED), entered(self._folder / name) as inside:
+            for attempt, _ in _description(inside)["members"][:MOST_MEMBERS]:
+                owner = owner_of(Path(attempt))
+                if owner is not None and owner.member.batch == name and (number := _NUMBER.match(owner.id)):
+                    return number[0]
+        return None
 
     def note_submitted(self, name: str, number: str) -> None:
         """Keep the number of a batch; without it, the next life of the worker looks for the batch once more."""
@@ -128,7 +143,7 @@ class BatchFolders:
     def _read(self, name: str) -> KeptBatch:
         folder = self._folder / name
         with entered(folder) as inside:
-            said = json.loads(read_regular("batch.json", _MOST_BYTES, folder=inside))
+            said = _description(inside)
             number = None
             with contextlib.suppress(FileNotFoundError):
                 number = read_regular("submitted", 100, folder=inside).decode()
@@ -145,3 +160,7 @@ class BatchFolders:
             with entered(place.parent) as inside:
                 replace_regular(inside, place.name, text, sync=True)
         return place
+
+
+def _description(folder: int) -> Any:
+    return json.loads(read_regular("batch.json", _MOST_BYTES, folder=folder))

@@ -63,6 +63,11 @@ def read_signs(folder: Path) -> Signs:
     )  # fmt: skip
 
 
+def owner_of(folder: Path) -> Owner | None:
+    """Return the job that has taken an attempt; None if there is none, or if that file is damaged."""
+    return _owner(_read_owner(folder))
+
+
 def hand_over(folder: Path, secrets: Mapping[str, str]) -> None:
     """Bring a member the secrets that it asks for, into its own file: if that is gone, they come to no disk."""
     records = disk.as_records([f"{name}={value}" for name, value in secrets.items()])

@@ -3,9 +3,9 @@
 Where many of ours wait already, a new one loses nothing by waiting here for others: the more there are, the larger the
 batches. A site that takes no more is left alone until a tenth of ours has left it, or for some minutes.
 
-A submission that was not confirmed may have been taken. Then the batch is looked for by its name, and submitted again
-only if two good answers in a row do not have it. Should it be there all the same, each attempt still runs once: its
-members take it by a link.
+A submission that was not confirmed may have been taken. A job of it that has begun proves so. Else the batch is looked
+for by its name, and submitted again only if two good answers in a row do not have it. Should it be there all the same,
+each attempt still runs once: its members take it by a link.
 """
 
 from __future__ import annotations
@@ -18,13 +18,12 @@ from typing import NamedTuple
 import structlog
 
 from warrener.target import CannotTell
-from warrener.targets.batch.folders import Attempt, BatchFolders, KeptBatch
+from warrener.targets.batch.folders import MOST_MEMBERS, Attempt, BatchFolders, KeptBatch
 from warrener.targets.batch.reach import Reach
 from warrener.targets.batch.system import BatchSystem, Doubt, Never, Submitted, Taken, TooMany, Wait
 
 log = structlog.get_logger(__name__)
 
-MOST_MEMBERS = 500
 _GOOD_LOOKS = 2
 _LONGEST_CLOSED_S = 300.0
 
@@ -120,9 +119,18 @@ class Submitter:
 
     async def confirm(self, kept: KeptBatch) -> KeptBatch | Wait | Never:
         """Find out whether a batch was submitted, and submit it if it was not."""
-        async with self._turn:
-            answer = await self._submitted(kept, in_doubt=True)
+        while (taken := await self._begun(kept.batch.name)) is None:
+            try:
+                async with asyncio.timeout(self._patience.doubt):
+                    await self._turn.acquire()
+            except TimeoutError:  # another doubt has the turn, and a job of this batch may have begun meanwhile
+                continue
+            try:
+                answer = await self._submitted(kept, in_doubt=True)
+            finally:
+                self._turn.release()
             return Wait(answer.why) if isinstance(answer, TooMany) else answer
+        return await self._noted(kept, taken)
 
     async def _submit_all(self) -> None:
         """Submit what is gathered, each kind when it is due or when there is enough of it for a batch."""
@@ -199,14 +207,23 @@ class Submitter:
         if not isinstance(answer, Taken):
             await asyncio.to_thread(self._folders.remove, name)
             return answer
-        await asyncio.to_thread(self._folders.note_submitted, name, answer.id)
-        return replace(kept, id=answer.id)
+        return await self._noted(kept, answer)
+
+    async def _noted(self, kept: KeptBatch, taken: Taken) -> KeptBatch:
+        await asyncio.to_thread(self._folders.note_submitted, kept.batch.name, taken.id)
+        return replace(kept, id=taken.id)
+
+    async def _begun(self, name: str) -> Taken | None:
+        number = await asyncio.to_thread(self._folders.begun_as, name)
+        return None if number is None else Taken(number)
 
     async def _found(self, name: str) -> Taken | None:
-        """Look for a batch by its name until two good answers agree that it is not there."""
+        """Look for a batch, by its jobs and by its name, until two good answers agree that it is not there."""
         good = 0
         while good < _GOOD_LOOKS:
             await asyncio.sleep(self._patience.doubt)
+            if taken := await self._begun(name):
+                return taken
             present = await self._reach.ask(self._system.look())
             past = await self._reach.ask(self._system.history([name]))
             if isinstance(present, CannotTell):
