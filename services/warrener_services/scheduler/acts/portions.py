@@ -17,7 +17,7 @@ its last one, so no portion shrinks. What they use is nobody's to take, not even
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime, timedelta
 
 from warrener.rules.limits import Portion, bound_of, entry_of, shared
@@ -57,11 +57,17 @@ def draw(tx: Transaction, limits: OwnPortions, now: datetime) -> dict[str, Drawn
 
 
 def trade(
-    tx: Transaction, scheduler: str, epochs: Mapping[int, int], asked: Mapping[str, tuple[Portion, int]]
-) -> dict[str, tuple[int, int]]:
-    """Change the portions of a scheduler; return, by limit, how much it may use now, and the size of its portion."""
+    tx: Transaction, scheduler: str, epochs: Mapping[int, int], asked: Mapping[str, tuple[Portion, int]],
+    is_stale: Callable[[], bool] = lambda: False,
+) -> dict[str, tuple[int, int]]:  # fmt: skip
+    """Change the portions of a scheduler; return, by limit, how much it may use now, and the size of its portion.
+
+    `is_stale` tells whether the book was read anew since it asked. Then nothing changes: the new book declares its own.
+    """
     tx.shards.fence(epochs)
     tx.limits.turn()
+    if is_stale():
+        return {}
     by_shard = _owners(tx, scheduler, epochs)
     owners, left_behind = {*by_shard.values()}, _used(tx, [shard for shard, one in by_shard.items() if one is None])
     if None not in owners:
@@ -100,10 +106,10 @@ def inherit(tx: Transaction, scheduler: str, shards: Collection[int]) -> None:
 def declare(tx: Transaction, scheduler: str, shards: Collection[int], limits: OwnPortions) -> None:
     """Make the portions of a scheduler what its attempts use, once its book was read."""
     read_bounds(tx, limits)
-    had = tx.limits.of(scheduler)
-    if not had and not limits.used:
+    if not limits.bounds and not limits.used and not tx.limits.of(scheduler):
         return
     tx.limits.turn()
+    had = tx.limits.of(scheduler)  # with what a trade of the last book has just written
     is_settled = None not in _owners(tx, scheduler, shards).values()
     sizes = {name: limits.used[name] for name in had.keys() | limits.used.keys()}
     if not is_settled:

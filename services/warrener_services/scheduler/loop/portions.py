@@ -62,9 +62,13 @@ class Portions:
         if book.epochs != self._epochs or not book.limits.is_declared:
             return False  # the book of the last session, or one that is half read, lacks attempts
         asked, name = book.limits.asked(), book.peers.name
-        found = await self._store.transact(lambda tx: trade(tx, name, self._epochs, asked))
-        if self._engine.book is not book:
-            return False  # it was read anew, and has declared its portions
+
+        def is_stale() -> bool:
+            return self._engine.book is not book
+
+        found = await self._store.transact(lambda tx: trade(tx, name, self._epochs, asked, is_stale))
+        if is_stale():
+            return False
         # While others know of it, they have to hear when nothing is wanted any more.
         if book.limits.cap({one: cap for one, (cap, size) in found.items() if size or asked[one][0].wanted}):
             book.look_by(book.ticked_at)

@@ -138,13 +138,14 @@ class Deployment:
         self._ask(one)
         assert one.asked is not None
         (limits, asked), one.asked = one.asked, None
-        found = at_once(self._store.transact(lambda tx: trade(tx, one.name, one.epochs, asked)))
-        if limits is one.limits:
+        is_stale = limits is not one.limits
+        found = at_once(self._store.transact(lambda tx: trade(tx, one.name, one.epochs, asked, lambda: is_stale)))
+        if not is_stale:
             limits.caps = {name: cap for name, (cap, _) in found.items()}
             limits.wants.clear()
 
 
-@pytest.mark.parametrize("seed", sorted({411, 691, *some(range(int(os.environ.get("TEST_LIMITS", "1000"))), 25)}))
+@pytest.mark.parametrize("seed", sorted({411, 691, 9980, *some(range(int(os.environ.get("TEST_LIMITS", "1000"))), 25)}))
 def test_schedulers_never_exceed_a_limit_together(seed: int) -> None:
     with memory_store(SHARDS) as store:
         at_once(store.transact(lambda tx: tx.limits.set(LimitRow("tape", MOST, "anna", "", NOW))))

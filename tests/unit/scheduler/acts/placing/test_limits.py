@@ -220,3 +220,24 @@ async def test_a_scheduler_gives_nothing_away_before_it_has_read_its_book(rig: R
     epochs = rig.epochs if book == "half read" else rig.do(lambda tx: tx.shards.take(tx.shards.all(), "rig"))
     await portions.Portions(rig.engine, rig.store, epochs, bool)._trade()
     assert rig.do(lambda tx: tx.limits.of("scheduler-a")) == {"tape": Portion(3)}
+
+
+@pytest.mark.parametrize("running", [0, 3])
+async def test_a_trade_that_a_new_book_overtakes_changes_nothing(
+    rig: Rig, worker: Hand, monkeypatch: pytest.MonkeyPatch, running: int
+) -> None:
+    set_limit(rig, "tape", 3)
+    submit(rig, running, limits="tape")
+    set_limit(rig, "tape", 1)
+    rig.engine.book.limits.caps = {"tape": 1}
+    rig.engine.book.limits.used.clear()  # by a tick that will fail
+    transact = rig.store.transact
+
+    async def overtaken(work: Any) -> Any:
+        await transact(lambda tx: rig.engine.load(tx, rig.epochs, rig.now))
+        return await transact(work)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(rig.store, "transact", overtaken)
+        await portions.Portions(rig.engine, rig.store, rig.epochs, bool)._trade()
+    assert rig.do(lambda tx: tx.limits.of("scheduler-a")).get("tape", Portion()).size == running
