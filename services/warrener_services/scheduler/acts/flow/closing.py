@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from warrener.ids import TaskRef
-from warrener.runs import COUNTS_AS_FAILED, HALTED, RunState, so_far
+from warrener.runs import COUNTS_AS_FAILED, HALTED, so_far
 from warrener.states import FINAL, Move, SkipReason
 from warrener.store.intents import EVERYTHING, Wish
 from warrener.store.runs import RunRow
@@ -14,7 +14,7 @@ from warrener_services.scheduler.tick.tick import Tick
 
 from .children import end_parent
 from .damaged import fail_damaged
-from .outcomes import tell_outcome
+from .outcomes import skip_undo, tell_outcome
 from .successors import follow, is_joining, may_excuse, stand_in_line
 
 _FAILURES = 1_000
@@ -71,13 +71,13 @@ def _begin_closing(tick: Tick, run: RunRow) -> None:
         run.closing = len(rows) or None
         tick.runs.touch(run)
         return
-    has_failed = run.failed > 0 or run.outcome == RunState.FAILED
     outcome = so_far(failed=run.failed, cancelled=run.cancelled, outcome=run.outcome)
     for row in rows:
         tick.note(row)
-        if is_said(row.policy, "undoes") and not (has_failed and row.joined):
-            says = "what it undoes did not succeed" if has_failed else "the run has not failed"
-            tick.move(row, Move.SKIP, cause=SkipReason.NEED, message=says)
+        if skip_undo(tick, row, outcome):
+            continue
+        if is_said(row.policy, "undoes") and not row.joined:
+            tick.move(row, Move.SKIP, cause=SkipReason.NEED, message="what it undoes did not succeed")
             continue
         row.unmet -= 1
         if fail_damaged(tick, row):

@@ -9,8 +9,8 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Sequence
 
-from warrener.runs import COUNTS_AS_CANCELLED, COUNTS_AS_FAILED, SoFar, so_far
-from warrener.states import FINAL, State
+from warrener.runs import COUNTS_AS_CANCELLED, COUNTS_AS_FAILED, RunState, SoFar, so_far
+from warrener.states import FINAL, Move, SkipReason, State
 from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
 from warrener.values.json_text import compact
@@ -29,11 +29,14 @@ def tell_outcome(tick: Tick, row: TaskRow, outcome: SoFar) -> None:
         tick.rewrite(row, compact({**json.loads(row.section), "so_far": outcome._asdict()}), templated=True)
 
 
-def recall_outcome(tick: Tick, run: RunRow, rows: Iterable[TaskRow], again: Sequence[TaskRow]) -> None:
-    """Find the outcome anew for closing tasks that run again or have changed: the run counts their own ends, too."""
+def recall_outcome(tick: Tick, run: RunRow, rows: Iterable[TaskRow], again: Sequence[TaskRow]) -> SoFar | None:
+    """Find the outcome anew for closing tasks that run again or have changed: the run counts their own ends, too.
+
+    Return it, unless nobody was told.
+    """
     work = [row for row in rows if not is_said(row.policy, "closes")]
     if not again or any(row.state not in FINAL for row in work):
-        return  # closing tasks are told when the others have ended
+        return None  # closing tasks are told when the others have ended
     aborted = _aborted_as(work)
     run.outcome = run.outcome or aborted
     outcome = so_far(
@@ -43,6 +46,15 @@ def recall_outcome(tick: Tick, run: RunRow, rows: Iterable[TaskRow], again: Sequ
     )
     for row in again:
         tell_outcome(tick, row, outcome)
+    return outcome
+
+
+def skip_undo(tick: Tick, row: TaskRow, outcome: SoFar) -> bool:
+    """Skip a task that undoes another one if the run has not failed; return whether it was skipped."""
+    if outcome.failed or outcome.state == RunState.FAILED or not is_said(row.policy, "undoes"):
+        return False
+    tick.move(row, Move.SKIP, cause=SkipReason.NEED, message="the run has not failed")
+    return True
 
 
 def _aborted_as(work: Sequence[TaskRow]) -> str | None:

@@ -13,7 +13,7 @@ from warrener.errors import Cause
 from warrener.ids import TaskRef
 from warrener.rules.behind import all_behind
 from warrener.rules.joins import BEGAN, EACH, WELL, Join, Verdict, verdict_on
-from warrener.runs import COUNTS_AS_CANCELLED, COUNTS_AS_FAILED, HALTED, RunMove
+from warrener.runs import COUNTS_AS_CANCELLED, COUNTS_AS_FAILED, HALTED, RunMove, SoFar
 from warrener.runs import FINAL as FINAL_RUNS
 from warrener.states import FINAL, IN_FLIGHT, Move, SkipReason, State, move
 from warrener.store.maps import MapRow
@@ -28,7 +28,7 @@ from warrener_services.scheduler.tick.alerts import task_reopened
 from warrener_services.scheduler.tick.tick import Tick
 
 from .maps import close_map, known_map, map_row, reopen_item, reopen_map
-from .outcomes import recall_outcome
+from .outcomes import recall_outcome, skip_undo
 from .readers import is_reader
 from .reforming import reform_items
 from .repeating import begin_anew
@@ -250,8 +250,8 @@ def reopen(
     _open_sections(tick, run, [rows[n] for n in sorted(behind) if not rows[n].templated], numbers)
     _count_out(run, rows, again)
     _open(tick, run, course, again)
-    if course.only_closes(again):
-        recall_outcome(tick, run, rows.values(), [rows[n] for n in sorted(again)])
+    closing = [rows[n] for n in sorted(again)] if course.only_closes(again) else []
+    outcome = recall_outcome(tick, run, rows.values(), closing)
     unmet = Counter(n for _, n, _ in needs) + Counter(_close_later(run, course, again))
     for n in sorted(again):
         _reopen(tick, rows[n], unmet[n])
@@ -262,6 +262,8 @@ def reopen(
         act()
     for n in sorted(left_out):
         tick.move(rows[n], Move.SKIP, cause=SkipReason.ASKED, message="its map has found its items anew")
+    if outcome is not None and run.closing is None:
+        _skip_undos(tick, closing, outcome)
     for need, n, condition in needs:
         if need not in again and n in again and is_joining(rows[n]) and _is_there(tick, rows[need], condition):
             take_in(tick, rows[need], condition, rows[n])
@@ -270,6 +272,13 @@ def reopen(
             stand_in_line(tick, rows[n])
     leave_if_lost(tick, run, rows.values())
     tick.changes.pardoned.append(run.id)
+
+
+def _skip_undos(tick: Tick, closing: Iterable[TaskRow], outcome: SoFar) -> None:
+    """Let no undo begin, in a run that has not failed, just because closing tasks run again."""
+    for row in closing:
+        if is_joining(row) and row.parent is None and not row.attempt and map_row(tick, row.ref) is None:
+            skip_undo(tick, row, outcome)
 
 
 def _is_there(tick: Tick, need: TaskRow, condition: str | None) -> bool:

@@ -47,6 +47,33 @@ def test_a_closing_task_whose_row_is_damaged_fails_and_the_run_ends(
     assert rig.run(run).state == RunState.FAILED
 
 
+@pytest.mark.parametrize("column", ["section", "policy"])
+@pytest.mark.parametrize("damaged_before", ["first", "other"])
+@pytest.mark.parametrize("undoes", [True, False], ids=["undo", "finally"])
+def test_a_repaired_closing_task_is_retried_and_undoes_no_run_that_went_well(
+    rig: Rig, caller: Hand, column: str, damaged_before: str, undoes: bool
+) -> None:
+    last, top = (call(undo={"of": "first"}), {}) if undoes else (call(), {"finally": ["last"]})
+    run = begin(rig, {"first": call(), "other": call(), "last": last}, **top)
+    sound = getattr(rig.task(run, 2), column)
+
+    def write(value: str) -> None:
+        rig.do(lambda tx: tx.tasks._connection.exec_driver_sql(f"UPDATE tasks SET {column} = ? WHERE n = 2", (value,)))
+
+    for name in ("first", "other"):
+        if name == damaged_before:
+            write("{")
+        finish(rig, caller, name)
+    write(sound)
+    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "retry", rig.now)])))
+    rig.wait(seconds=2)
+    if not undoes:
+        finish(rig, caller, "last")
+    assert rig.states(run)["last"] is (State.SKIPPED if undoes else State.SUCCEEDED)
+    assert rig.run(run).state == RunState.SUCCEEDED
+    rig.check()
+
+
 def test_closing_tasks_run_after_a_cancel_and_end_with_the_second_one(rig: Rig, caller: Hand) -> None:
     run = begin(rig, LAST, **{"finally": ["tidy", "tell"]})
     for _ in range(2):
