@@ -301,6 +301,13 @@ class Checks:
         tops = {self._runs[run].parent or run for run in runs}
         return {run.id for run in self._runs.values() if (run.parent or run.id) in tops}
 
+    def queued_behind(self, runs: set[str]) -> set[str]:
+        """Return the runs that cannot begin because these fill their key of `concurrency`."""
+        going = [run for run in map(self._runs.__getitem__, runs) if run.state != "accepted" and not run.finished_at]
+        keys = [run.concurrency for run in going]
+        waiting = [run for run in self._runs.values() if run.state == "accepted"]
+        return {run.id for run in waiting if run.most_runs and keys.count(run.concurrency) >= run.most_runs}
+
     def state_of(self, run: str) -> str | None:
         row = self._runs.get(run)
         return None if row is None else row[3]

@@ -175,7 +175,7 @@ class SimLoop(Threadless):
         except (SystemExit, KeyboardInterrupt) as error:
             self.violate(f"{error!r} ended {life}")
         self.steps += 1
-        self.on_step(life)
+        Context().run(self.on_step, life)  # within a blocked life, what it plans would die with that life
 
     def _next(self) -> int:
         ready = self._ready

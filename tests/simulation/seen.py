@@ -26,6 +26,8 @@ class RunSeen(NamedTuple):
     params: str
     parent: str | None
     parent_n: int | None
+    concurrency: str | None
+    most_runs: int | None
 
 
 @dataclass(frozen=True, slots=True)

@@ -71,11 +71,17 @@ def test_a_broken_rule_is_found(mutation):
     assert "replay" in done.stdout, done.stderr
 
 
+_FOUND = {
+    "a damaged map follows another": 51249,
+    "a map opens with the last part of its run": 51261,
+    "a damaged task is cancelled": 51163,
+    "a repaired undo is retried": 50965,
+    "runs queue behind damaged ones": 50974,
+    "a program crashes while another one is blocked": 51918,
+}
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "seed",
-    [51249, 51261, 51163],
-    ids=["a damaged map follows another", "a map opens with the last part of its run", "a damaged task is cancelled"],
-)
+@pytest.mark.parametrize("seed", _FOUND.values(), ids=list(_FOUND))
 def test_a_seed_that_once_found_a_fault_finds_none(seed: int) -> None:
     assert "no violation" in simulate("--seed", seed).stdout

@@ -196,6 +196,7 @@ class World:
     def _unhurt(self) -> list[str]:
         """Name what is not final although no row of it is damaged."""
         stuck = self.checks.with_those_around({*self.checks.held(), *self.damage.runs})
+        stuck |= self.checks.queued_behind(stuck)
         return [run for run in self.checks.unfinished() if run.split()[0] not in stuck]
 
     def _unknown(self, client: Client) -> list[str]:
