@@ -207,6 +207,20 @@ async def test_a_job_that_has_begun_ends_the_doubt_of_its_batch_at_once(again, j
     assert submitted.read_text() == number
 
 
+async def test_a_forgotten_batch_that_has_begun_loses_only_waiting_attempts(slurm, again, job, tmp_path) -> None:
+    first = again(patience=QUICK._replace(gather=0.5), options=["--hold"])
+    counts = job(*shell("echo ran >> count"))
+    await asyncio.gather(*(start(first, counts, ref=ref) for ref in refs(2)))
+    submitted = batches(tmp_path)[0] / "submitted"
+    slurm.run("scontrol", "release", f"{submitted.read_text()}_0")
+    await until(lambda: any((first.folder_of(ref) / "end.json").exists() for ref in refs(2)))
+    submitted.unlink()
+    later = again(reach=Meddled(slurm.env, knows_nothing))
+    started = [await start(later, counts, ref=ref) for ref in refs(2)]
+    await until(lambda: later.look(started, 0), lambda seen: {*map(type, seen.values())} == {Ended, Lost})
+    assert (tmp_path / "run" / "count").read_text() == "ran\n"
+
+
 async def test_one_that_has_run_does_not_run_again_though_its_batch_is_refused(slurm, again, job, tmp_path) -> None:
     first = again()
     await end_of(first, await start(first, job(*shell("echo ran >> count"))))

@@ -123,7 +123,7 @@ Rows = Sequence[Row] | CannotTell
 
 
 class BatchSystem(Protocol):
-    """The dialect of a batch system."""
+    """The dialect of a batch system. A batch's id must be the number with which its members' ids begin."""
 
     def asks_for(self, job: Job) -> Sequence[str]:
         """Write the lines that ask for a job's resources and time. Jobs with the same ones may share a batch."""
