@@ -8,6 +8,7 @@ from contextlib import suppress
 from functools import partial
 
 from warrener.clock import Clock
+from warrener.rules.limits import bound_of
 from warrener.store import Store
 from warrener_services.scheduler.acts.portions import draw, trade
 from warrener_services.scheduler.engine import Engine
@@ -61,7 +62,7 @@ class Portions:
         book = self._engine.book
         if book.epochs != self._epochs or not book.limits.is_declared:
             return False  # the book of the last session, or one that is half read, lacks attempts
-        asked, name = book.limits.asked(), book.peers.name
+        asked, name, bounds = book.limits.asked(), book.peers.name, book.limits.bounds
 
         def is_stale() -> bool:
             return self._engine.book is not book
@@ -69,6 +70,8 @@ class Portions:
         found = await self._store.transact(lambda tx: trade(tx, name, self._epochs, asked, is_stale))
         if is_stale():
             return False
+        if (newer := book.limits.bounds) is not bounds:  # a tick has read them meanwhile
+            found = {one: (min(cap, bound_of(one, newer) or 0), size) for one, (cap, size) in found.items()}
         # While others know of it, they have to hear when nothing is wanted any more.
         if book.limits.cap({one: cap for one, (cap, size) in found.items() if size or asked[one][0].wanted}):
             book.look_by(book.ticked_at)

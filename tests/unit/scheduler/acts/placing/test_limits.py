@@ -241,3 +241,21 @@ async def test_a_trade_that_a_new_book_overtakes_changes_nothing(
         patch.setattr(rig.store, "transact", overtaken)
         await portions.Portions(rig.engine, rig.store, rig.epochs, bool)._trade()
     assert rig.do(lambda tx: tx.limits.of("scheduler-a")).get("tape", Portion()).size == running
+
+
+async def test_a_trade_does_not_raise_a_bound_that_was_lowered_meanwhile(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    set_limit(rig, "tape", 5)
+    limits, transact = rig.engine.book.limits, rig.store.transact
+    limits.caps = {"tape": 0}
+
+    async def overtaken(work: Any) -> Any:
+        found = await transact(work)
+        limits.bound({"tape": 1})
+        return found
+
+    with monkeypatch.context() as patch:
+        patch.setattr(rig.store, "transact", overtaken)
+        gives_back = await portions.Portions(rig.engine, rig.store, rig.epochs, bool)._trade()
+    assert (limits.caps, gives_back) == ({"tape": 1}, True)
