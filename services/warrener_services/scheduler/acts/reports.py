@@ -11,6 +11,7 @@ from warrener.kinds import MAX_OUTPUT_BYTES, Kind
 from warrener.messages.orders import Receipt
 from warrener.messages.reports import Outcome, Report, Reports
 from warrener.rules.retries import next_delay
+from warrener.runs import RunState
 from warrener.states import HELD, IN_FLIGHT, Move, State
 from warrener.store.evidence import Stray
 from warrener.store.tasks import TaskRow
@@ -126,7 +127,8 @@ def _abort(tick: Tick, row: TaskRow, report: Report) -> bool:
     run = None if abort_on is None or abort_on.exit != code else tick.runs.get(row.run)
     if abort_on is None or run is None:
         return False
-    run.outcome = abort_on.outcome
+    if run.outcome != RunState.FAILED or is_said(row.policy, "closes"):  # of two aborts, the failure counts
+        run.outcome = abort_on.outcome
     halt_soon(tick, run, f"{row.name} ended the run with exit code {code}", everything=True)
     return True
 

@@ -132,7 +132,7 @@ class TickRuns:
         run.finished_at = self._now if run.state in FINAL else None
         self.touch(run)
         if run.state in FINAL:
-            run.paused_at = run.closing = None
+            run.paused_at = None
             self._book.paused.discard(run.id)
             self._book.sites.pop(run.id, None)
             self._book.throttles.pop(run.id, None)

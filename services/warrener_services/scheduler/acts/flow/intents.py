@@ -256,7 +256,9 @@ def _rerun(tick: Tick, run: RunRow, intent: Intent) -> bool:
 def _alone(course: Course, again: set[int], named: set[int]) -> set[int]:
     """Return tasks that run again alone, with their aftermath; raises Unfit while a task behind them is at work."""
     again = course.with_aftermath(again)
-    if using := course.at_work(course.from_there(named) - again):
+    behind = course.from_there(named) - again
+    begun = [course.rows[n] for n in sorted(behind & course.taking_back)]
+    if using := course.at_work(behind) or [row for row in begun if row.tries and row.state not in FINAL_TASKS]:
         advice = "wait for its end, or run both again with `--from` and `--cancel`"
         raise Unfit(f"{using[0].name} is {using[0].state}, and comes after what would run again; {advice}")
     return again

@@ -61,9 +61,10 @@ def _aborted_as(work: Sequence[TaskRow]) -> str | None:
     """Return the outcome that `abort_on` gave a run; None if it gave none, or if a person let the run go on since."""
     done = [row for row in work if row.state is not State.CANCELLED]
     last = max((row.ordered_at for row in done if row.ordered_at and not is_said(row.policy, "cleans")), default=None)
+    outcome = None
     for row in done:
         rule = policy_of(row.policy).abort_on if is_said(row.policy, "abort_on") else None
         code = 0 if row.state is State.SUCCEEDED else row.exit_code
         if rule and rule.exit == code and row.ordered_at and row.finished_at and (not last or last <= row.finished_at):
-            return rule.outcome
-    return None
+            outcome = outcome if outcome == "failed" else rule.outcome
+    return outcome

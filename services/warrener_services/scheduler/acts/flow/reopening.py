@@ -82,17 +82,24 @@ class Course:
         """The tasks that begin once all others have ended."""
         return {n for n, row in self.rows.items() if row.parent is None and is_said(row.policy, "closes")}
 
+    @property
+    def taking_back(self) -> set[int]:
+        """The clean-ups and undos that have begun, by themselves or by an item, and were not needless since."""
+        worked = [row for row in self.rows.values() if row.attempt and takes_back(row) and not is_reader(row)]
+        begun = {row.n for row in worked} | {row.parent for row in worked if row.parent is not None}
+        return {n for n in begun if (self.rows[n].state, self.rows[n].cause) != (State.SKIPPED, SkipReason.NEED)}
+
     def only_closes(self, tasks: Iterable[int]) -> bool:
         """Tell whether all of these are closing tasks, or their items."""
         return all(is_said(self.rows[n].policy, "closes") for n in tasks)
 
     def from_there(self, tasks: Iterable[int]) -> set[int]:
         """Return these tasks and everything that follows them, the closing tasks included."""
-        closing = self.closing
+        closing, taking_back = self.closing, self.taking_back
         behind: dict[int, list[int]] = defaultdict(list)
         for need, n, condition in self.needs:
             behind[need].append(n)
-            if condition in (BEGAN, WELL) and self.rows[n].attempt and takes_back(self.rows[n]):
+            if condition in (BEGAN, WELL) and n in taking_back:
                 behind[n].append(need)  # what was cleaned up, or undone, has to be made anew
         begin = set(tasks)
         return all_behind(begin if self.only_closes(begin) else begin | closing, behind.__getitem__)
@@ -102,7 +109,7 @@ class Course:
         if self.only_closes(tasks):
             return tasks
         own = {n for need, n, on in self.needs if need in tasks and on in (BEGAN, WELL) and takes_back(self.rows[n])}
-        return tasks | own | {n for n in self.closing if not (self.rows[n].attempt and takes_back(self.rows[n]))}
+        return tasks | own | (self.closing - self.taking_back)
 
     def items_among(self, tasks: Iterable[int]) -> dict[int, list[TaskRow]]:
         """Return the items among these tasks, by the numbers of their maps."""
@@ -233,7 +240,7 @@ def reopen(
     None of them may be at work. `instead`: what happens to a task in place of its work. `reshaped`: those that have
     another form than before, or find their items anew. `counted`: maps of which only the named items run again.
     """
-    rows, needs = course.rows, course.needs
+    rows, needs, taking_back = course.rows, course.needs, course.taking_back
     for n in again:
         reopen_item(tick, rows[n])
     behind_those = (n for need, n, _ in needs if need in instead)  # a map that is passed over has no items any more
@@ -263,7 +270,7 @@ def reopen(
     for n in sorted(left_out):
         tick.move(rows[n], Move.SKIP, cause=SkipReason.ASKED, message="its map has found its items anew")
     if outcome is not None and run.closing is None:
-        _skip_undos(tick, closing, outcome)
+        _skip_undos(tick, (row for row in closing if row.n not in taking_back), outcome)
     for need, n, condition in needs:
         if need not in again and n in again and is_joining(rows[n]) and _is_there(tick, rows[need], condition):
             take_in(tick, rows[need], condition, rows[n])
@@ -277,7 +284,7 @@ def reopen(
 def _skip_undos(tick: Tick, closing: Iterable[TaskRow], outcome: SoFar) -> None:
     """Let no undo begin, in a run that has not failed, just because closing tasks run again."""
     for row in closing:
-        if is_joining(row) and row.parent is None and not row.attempt and map_row(tick, row.ref) is None:
+        if is_joining(row) and row.parent is None and map_row(tick, row.ref) is None:
             skip_undo(tick, row, outcome)
 
 
@@ -299,6 +306,7 @@ def _open(tick: Tick, run: RunRow, course: Course, again: set[int]) -> None:
     """Let a run go on; what had decided its end is forgotten, unless that task keeps its end."""
     tick.book.anchors.pop(run.id, None)
     if run.state in FINAL_RUNS:
+        run.closing = None  # it may still count a damaged task, which could not tell that it closes
         reopen_run(tick, run)
     if not any(is_said(row.policy, "decides") and n not in again for n, row in course.rows.items()):
         run.outcome = None

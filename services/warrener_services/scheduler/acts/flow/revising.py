@@ -106,7 +106,7 @@ def revise(
     opened = {revision.after[name].n for name in revision.changed - begun}
     if again is not None:
         opened |= whole.from_there({*again, *(rows[name].n for name in reworked & begun if not instead)})
-    if run.closing is None and opened - whole.closing:
+    if (run.closing is None or run.finished_at) and opened - whole.closing:
         opened |= whole.closing  # the run goes on, and ends anew
     if run.state in FINAL and not opened:
         raise Unfit("no task of it failed, or has another form")
