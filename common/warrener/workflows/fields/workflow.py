@@ -71,6 +71,8 @@ class WorkflowTop(Written):
     site: SiteName = ""
     task_class: ClassName = Field(default="", alias="class")
     concurrency: Concurrency | None = None
+    schedule: Any = None
+    calendars: dict[str, Any] = Field(default={})
     defaults: dict[str, Any] = Field(default={})
     tasks: dict[str, Any]
     closing: tuple[str, ...] = Field(default=(), alias="finally", max_length=1_000)

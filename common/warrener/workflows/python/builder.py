@@ -198,6 +198,8 @@ class Workflow:
         site: str | None = None,
         task_class: str | None = None,
         concurrency: Mapping[str, Any] | None = None,
+        schedule: Mapping[str, Any] | str | None = None,
+        calendars: Mapping[str, Any] | None = None,
     ) -> None:
         self.name = name
         self.params = _References("params", params or {})
@@ -210,7 +212,7 @@ class Workflow:
         """The number of a task's attempt, from 1."""
         self._top = {"workflow": name, "version": version, "description": description, "params": params, "site": site,
                      "on_failure": on_failure, "max_parallel": max_parallel, "groups": groups, "class": task_class,
-                     "concurrency": concurrency}  # fmt: skip
+                     "concurrency": concurrency, "schedule": schedule, "calendars": calendars}  # fmt: skip
         self._defaults = defaults
         self._tasks: dict[str, Task] = {}
         self._closing: list[Task] = []
