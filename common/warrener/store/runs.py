@@ -45,6 +45,10 @@ class RunRow:
     most_runs: int | None = None
     when_full: str | None = None
     blocked: bool | None = None
+    origin: str | None = None
+    """Of a run that a fire has started: the id of its backfill, or an empty text."""
+    counts_from: datetime | None = None
+    """The beginning of its deadlines, if that is its logical time or its `not_before`."""
     revised: bool = field(default=False, init=False)
     """Whether its definition, its parameters or its priority have changed since it was read."""
 
@@ -116,6 +120,10 @@ class Runs(Protocol):
     """Runs and definitions."""
 
     def definition(self, digest: str) -> str | None: ...
+    def short_definitions(self, digests: Collection[str]) -> dict[str, str]:
+        """Return those of some definitions that have a few thousand characters at most."""
+        ...
+
     def known(self, names: Collection[RunKey]) -> dict[RunKey, RunRow]:
         """Return the runs of these keys."""
         ...

@@ -7,7 +7,7 @@ from dataclasses import fields
 from functools import lru_cache
 from typing import Any
 
-from sqlalchemy import Connection, Integer, Row, Select, Text, and_, bindparam, case, func, select
+from sqlalchemy import ColumnElement, Connection, Integer, Row, Select, Text, and_, bindparam, case, func, select
 
 from warrener.ids import RunId, RunKey, TaskRef
 from warrener.runs import RunState, ending, move_run
@@ -27,6 +27,7 @@ _CONCURRENT = [
     .limit(bindparam("limit", type_=Integer()))
     for blocked in (False, True, None)
 ]
+_SHORT_DEFINITION = 16 * 1024
 _LONG_DEFINITION = 256 * 1024
 """A longer definition is not read with accepted runs, because planning such a run takes too long for a tick."""
 _MOST_DEFINITIONS = 8 * 1024 * 1024
@@ -42,6 +43,10 @@ class SqlRuns:
     def definition(self, digest: str) -> str | None:
         found: str | None = self._connection.scalar(select(workflows.c.definition).where(workflows.c.digest == digest))
         return found
+
+    def short_definitions(self, digests: Collection[str]) -> dict[str, str]:
+        query, given = _by_digests(self._connection.dialect.name)
+        return {row[0]: row[1] for row in self._connection.execute(query, given.bind((one,) for one in digests))}
 
     def known(self, names: Collection[RunKey]) -> dict[RunKey, RunRow]:
         query, given = _known(self._connection.dialect.name)
@@ -177,6 +182,10 @@ def _state_of(run: RunRow) -> RunState:
         return RunState.RUNNING if run.tasks else RunState.ACCEPTED
 
 
+def _length(dialect: str) -> ColumnElement[int]:
+    return (func.octet_length if dialect == "postgresql" else func.length)(workflows.c.definition)
+
+
 @lru_cache
 def _accepted(dialect: str, shards: tuple[int, ...]) -> Select[Any]:
     """Select accepted runs with their definitions, as long as these are short enough; runs at every look."""
@@ -187,8 +196,7 @@ def _accepted(dialect: str, shards: tuple[int, ...]) -> Select[Any]:
         .limit(bindparam("limit", type_=Integer()))
         .subquery()
     )
-    measure = func.octet_length if dialect == "postgresql" else func.length
-    length = measure(workflows.c.definition)
+    length = _length(dialect)
     short = length <= _LONG_DEFINITION
     before = func.sum(case((short, length), else_=0)).over(order_by=found.c.id, rows=(None, -1))
     definition = case((short, workflows.c.definition)).label("definition")
@@ -204,6 +212,13 @@ def _accepted(dialect: str, shards: tuple[int, ...]) -> Select[Any]:
 def _by_ids(dialect: str) -> tuple[Select[Any], Rows]:
     given = texts(dialect)
     return select(*_COLUMNS).join(given.table, runs.c.id == given.table.c.text), given
+
+
+@lru_cache
+def _by_digests(dialect: str) -> tuple[Select[Any], Rows]:
+    given = texts(dialect)
+    query = select(workflows.c.digest, workflows.c.definition).where(_length(dialect) <= _SHORT_DEFINITION)
+    return query.join(given.table, workflows.c.digest == given.table.c.text), given
 
 
 @lru_cache
