@@ -45,6 +45,7 @@ from .acts.portions import declare
 from .acts.reports import dismiss, on_reports
 from .acts.store_news import is_time, lift, look_around, refill, try_again
 from .acts.submissions import on_submit
+from .acts.time.schedules import fire_due, stir_schedules
 from .book.book import Book
 from .book.fleet.fleet import Fleet
 from .book.growths import Growth
@@ -208,6 +209,8 @@ class Engine:
             write_part(tick)  # what it completes is no intent any more at the next look
             recall(tick)
         close(tick)
+        if look and fire_due(tick):
+            close(tick)
         admit_next(tick)
         ask_for_attributes(tick)
         self.book.learn(now)
@@ -215,6 +218,7 @@ class Engine:
         leave_lost_sites(tick)
         release(tick)
         tell(tick)
+        stir_schedules(tick)
         self._leave_out(tx, now)
         changes = tick.close(sent)
         posted = [message for _, message in tick.out.posted]

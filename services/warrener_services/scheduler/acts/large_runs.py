@@ -150,7 +150,7 @@ def task_row(run: RunRow, task: TaskPlan, fanout: int, path_s: float, now: datet
         workflow=run.workflow, section=task.text,
         templated=task.templated, policy=task.policy_text,
         priority=task.priority, weight=task.weight,
-        deadline_at=by if deadline_s is None else min(by, now + timedelta(seconds=deadline_s)),
+        deadline_at=by if deadline_s is None else min(by, (run.counts_from or now) + timedelta(seconds=deadline_s)),
         fanout=fanout, state=State.WAITING, unmet=len(task.needs) + task.policy.closes, level=level_of(task.priority),
         minus_path_s=-path_s, project=run.project, owner=run.owner,
     )  # fmt: skip

@@ -104,6 +104,25 @@ def _unknown_limits(tick: Tick, definition: Definition) -> list[str]:
     return unfit(uses, bounds_in(tick.tx.limits))
 
 
+def take_in(tick: Tick, run: RunRow, text: str) -> None:
+    """Accept a run that this scheduler has made of a definition of the store."""
+    tick.runs.add(run)
+    tick.planning += _A_CHARACTER * len(text)
+    if _begins_here(tick, run):
+        take_up(tick, run, text)
+
+
+def _begins_here(tick: Tick, run: RunRow) -> bool:
+    """Tell whether this tick expands a new run; if not, its owner takes it up from the store."""
+    if not tick.book.owns(run.shard):
+        tick.out.wake(run.shard)
+    elif tick.full or run.concurrency is not None:
+        tick.book.look_at = tick.now
+    else:
+        return True
+    return False
+
+
 def _turned_away(tick: Tick, run: RunRow) -> str | None:
     """Return why a new run is not let in: for its `concurrency`, or for its owner's quota."""
     if run.when_full == "reject":
@@ -132,14 +151,8 @@ def _accept(tick: Tick, message: Submit, planner: Planner, request: RunRequest, 
     tick.runs.add(run)
     if request.tags or request.note:
         tick.changes.marks += marks_of(run.id, request.tags, request.note)
-    if not tick.book.owns(run.shard):
-        tick.out.wake(run.shard)
-    elif tick.full or run.concurrency is not None:
-        tick.book.look_at = tick.now  # the run is taken up from the store, like one that a gateway accepted
-    elif is_large(plan):
-        tick.runs.grow(run)
-    else:
-        expand(tick, run, plan)
+    if _begins_here(tick, run):
+        _begin(tick, run, plan)
     return Acceptance(key=request.key, run=run.id, state=run.state)
 
 
@@ -164,6 +177,10 @@ def take_up(tick: Tick, loaded: RunRow, text: str | None) -> None:
         return
     finally:
         tick.planning += work.done
+    _begin(tick, run, plan)
+
+
+def _begin(tick: Tick, run: RunRow, plan: Plan) -> None:
     if is_large(plan):
         tick.runs.grow(run)
     else:
