@@ -142,6 +142,11 @@ def _sent(text: str) -> bytes:
     return text.encode(errors="backslashreplace")
 
 
+def json_body(value: Json) -> bytes:
+    """Return the body of a request; raises InvalidWorkflow for values that JSON cannot hold."""
+    return _sent(_text(value, "the request"))
+
+
 def submission_of(definition: str, owner: str, runs: Sequence[str]) -> Ask:
     """Ask for runs (as `written` has them) of a definition in JSON."""
     # A single run goes without the list, so that its problems have no number.

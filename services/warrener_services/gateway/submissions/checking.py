@@ -22,6 +22,7 @@ from warrener.rules.limits import Use
 from warrener.rules.placing.amounts import need_of
 from warrener.store.intents import Wish
 from warrener.store.runs import DefinitionRow, Mark, RunRow, marks_of
+from warrener.store.schedules import FireRow
 from warrener.values.json_text import compact
 from warrener.values.problems import ENOUGH, sentences
 from warrener.workflows.definition import Definition
@@ -64,6 +65,8 @@ class Checked:
     choosy: Sequence[TaskPlan] = ()
     """Some different tasks of its first run that not every worker can do."""
     strict: bool = False
+    fires: Sequence[FireRow] = ()
+    """Those of runs that a person has triggered."""
 
 
 Refusal = tuple[type[InvalidWorkflow | UnreadableRequest], Sequence[str]]
