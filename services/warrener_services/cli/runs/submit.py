@@ -131,6 +131,8 @@ def submit_definition(
         run = client.submit(definition.definition, values, **more)
         for warning in run.note.splitlines() if run.new else ():
             say_aside(f"warning: {warning}")
+        if definition.definition.get("schedule"):
+            say_aside("This is a single run. `warrener deploy` lets the schedule of the workflow fire.")
         if watch:
             code = watch_run(client, run.id, as_json=as_json)
             if code == NO_SUCCESS and rescue_to is not None:
