@@ -36,6 +36,8 @@ def test_a_deployed_workflow_fires_and_is_backfilled(tmp_path: Path) -> None:
         assert "~ schedule.every" in terminal.gets("deploy", "beat.yaml")
         assert "enough" in terminal.gets("schedules", "show", "beat")
         assert "did you mean 'beat'" in terminal.types("schedules", "resume", "beet").stderr
+        run = terminal.submits("beat.yaml", "-p", "at=never", "--in", "1h", "--expires", "5m").split()[0]
+        assert "waits for its time" in terminal.gets("why", run)
         terminal.gets("undeploy", "beat")
         assert "triggered by" in terminal.gets("schedules", "history", "beat")
         fires = json.loads(terminal.gets("schedules", "history", "beat", "-n", "1000", "--json"))["fires"]

@@ -206,9 +206,13 @@ runs = Table(
     Column("concurrency", Text),  # its project and its key
     Column("most_runs", Integer),  # how many runs with that key go on at once
     Column("when_full", Text),
-    Column("blocked", Boolean),  # whether it waits for others with its key; none: no scheduler has decided that
+    Column("blocked", Boolean),  # whether it waits for its time, or for others with its key; none: undecided
     Column("origin", Text),  # if a fire has started it: its backfill, or an empty text
     Column("counts_from", Moment),  # the beginning of its deadlines; none: when its tasks were made
+    Column("not_before", Moment),
+    Column("expires_at", Moment),
+    _partial("runs_not_before", text("not_before IS NOT NULL"), "not_before"),
+    _partial("runs_expires_at", text("expires_at IS NOT NULL"), "expires_at"),
     _partial("runs_fired", IS_FIRED, "project", "workflow"),
     _partial("runs_concurrent", IS_CONCURRENT, "concurrency", "blocked", "accepted_at", "id"),
     _partial("runs_children", text("parent IS NOT NULL"), "parent", "parent_n"),

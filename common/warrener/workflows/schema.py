@@ -113,6 +113,8 @@ _GENERAL: Schema = {
     "timeout": _duration("How long one attempt may run."),
     "lease": _duration("How long an attempt may go without a heartbeat; minutes for work that outlives outages."),
     "grace": _duration("How late it may start; after that it expires."),
+    "grace_from": _text("The beginning of its grace.", enum=["ready", "run", "logical"], default="ready"),
+    "deadline_at": _text("The time of day at which its result is due: 06:00, or 06:00 Europe/Berlin."),
     "deadline": _duration("When its result is due, counted from the run's beginning."),
     "expect": _duration("The expected run time; without it, earlier runs tell."),
     "retry": {"$ref": "#/$defs/retry"},

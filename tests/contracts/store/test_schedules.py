@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from databases import DAY, NOW, RUN, run_row
+from databases import DAY, NOW, RUN, run_row, task_row
 from warrener.errors import StoreRefused
 from warrener.store import Changes, Store
 from warrener.store.runs import DefinitionRow
@@ -68,3 +68,11 @@ async def test_folding_keeps_the_counts_and_which_times_have_run(store: Store) -
         assert await store.transact(lambda tx: tx.fires.fold(NOW + DAY, 1)) == folded
     assert [one[1:] for one in await store.read(lambda tx: tx.fires.folded(NAME, NOW + DAY, 9))] == [(1, 0), (2, 1)]
     assert await store.read(lambda tx: tx.fires.waiting(NAME, 9)) == [FIRES[4]]
+
+
+async def test_runs_are_found_by_both_of_their_times(store: Store) -> None:
+    runs = [run_row("a", not_before=TIMES[1], expires_at=TIMES[4]), run_row("b", expires_at=TIMES[0]), run_row("c")]
+    await write(store, Changes(new_runs=runs, new_tasks=[task_row(runs[2].id, attempt=1, started_at=NOW)]))
+    found = await store.read(lambda tx: tx.runs.timed([1], TIMES[2], 9))
+    assert found == [(TIMES[0], runs[1].id), (TIMES[1], runs[0].id)]
+    assert await store.read(lambda tx: [tx.runs.has_begun(run.id) for run in runs]) == [False, False, True]

@@ -85,6 +85,8 @@ class Task:
     lease: timedelta | float | str | None = None
     grace: timedelta | float | str | None = None
     deadline: timedelta | float | str | None = None
+    grace_from: str | None = None
+    deadline_at: str | None = None
     expect: timedelta | float | str | None = None
     retry: Mapping[str, Any] | int | None = None
     on_lost: str | None = None
@@ -159,7 +161,7 @@ _FIELDS = (
     "description", "join", "when", "recovers", "allow_failure", "for_each", "delay", "approve", "adds", "repeat",
     "cleanup", "undo", "abort_on", "decides", "group", "priority", "weight", "timeout", "lease", "grace", "deadline",
     "expect", "retry", "on_lost", "on_site_lost", "limits", "site", "requires", "prefer", "spread", "together",
-    "added_by", "env", "stage", "job", "call", "switch", "workflow", "params",
+    "grace_from", "deadline_at", "added_by", "env", "stage", "job", "call", "switch", "workflow", "params",
 )  # fmt: skip
 
 

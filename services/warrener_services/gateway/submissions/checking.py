@@ -93,7 +93,7 @@ def check(body: bytes, now: datetime, shards: int, project: str, files: AdminFil
     for n, one in enumerate(wanted):
         request = RunRequest.model_construct(  # with every field: it would take long to find a default
             key=one.key or new_token(_rng), params=one.params, priority=one.priority, logical_time=one.logical_time,
-            tags=one.tags, note=one.note, task_class=one.task_class,
+            tags=one.tags, note=one.note, task_class=one.task_class, not_before=one.not_before, expires=one.expires,
         )  # fmt: skip
         place = "" if asked.runs is None else f"runs[{n}]: "
         try:
@@ -122,6 +122,8 @@ def check(body: bytes, now: datetime, shards: int, project: str, files: AdminFil
 def _rescued(definition: Definition, planner: Planner, row: RunRow, asked: RunAsked, *, alone: bool) -> Rescued:
     """Plan a run with a rescue file. The runs of a submission share a definition, so it grows for a single one only."""
     assert asked.rescue is not None
+    if row.not_before is not None:
+        raise InvalidWorkflow(["not_before: a run with a rescue file begins at once; submit it when it is time"])
     if alone:
         return rescued(definition, asked.rescue, lambda grown: Planner(grown).plan(row, asked.params))
     plan = planner.plan(row, asked.params)

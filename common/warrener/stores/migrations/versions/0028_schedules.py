@@ -1,4 +1,4 @@
-"""Deployed workflows, schedules, fires and backfills."""
+"""Deployed workflows, schedules, fires, backfills, and runs that wait for their time."""
 
 from typing import Any
 
@@ -17,6 +17,9 @@ _OPTIONAL = {"digest", "rule", "paused_at", "next_at", "due_at", "filled_to", "r
 def upgrade() -> None:
     op.add_column("runs", sa.Column("origin", _TEXT))
     op.add_column("runs", sa.Column("counts_from", _MOMENT))
+    for name in ("not_before", "expires_at"):
+        op.add_column("runs", sa.Column(name, _MOMENT))
+        _partial(f"runs_{name}", "runs", f"{name} IS NOT NULL", name)
     _create(
         "deployed", 2, schedule=_TEXT, version=_WHOLE, digest=_TEXT, rule=_TEXT, since=_MOMENT, owner=_TEXT, by=_TEXT,
         at=_MOMENT,

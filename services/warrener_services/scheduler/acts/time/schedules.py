@@ -4,56 +4,35 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Sequence
-from datetime import timedelta
+from datetime import datetime
 from itertools import chain, zip_longest
 from operator import attrgetter
 
-from warrener.store.schedules import BackfillRow, ScheduleRow, home_shard, schedule_name
+from warrener.store.schedules import BackfillRow, ScheduleRow
 from warrener.workflows.time.reading import schedule_of
-from warrener_services.scheduler.acts.store_news import LOOK_EVERY
 from warrener_services.scheduler.tick.tick import Tick
 
 from .backfills import fill
 from .fires import Firing, wind_up
-from .ledger import LOOK_AGAIN, FireLedger
+from .ledger import FireLedger
 
 _AT_ONCE = 500
-_GATHER = timedelta(seconds=0.25)
-"""The least time between two looks that keep up. Longer: fewer ticks for many schedules, and later fires."""
 _progress = attrgetter("cursor", "next_at", "due_at", "waiting", "filled_to", "is_troubled")
 
 
-def fire_due(tick: Tick) -> bool:
-    """Look at schedules if it is time; return whether any was looked at."""
-    book, now = tick.book, tick.now
-    if not book.epochs or (book.fire_at is not None and now < book.fire_at <= now + LOOK_EVERY):
-        return False
-    stirs = tick.tx.schedules.stirs(book.epochs, _AT_ONCE)
-    coming = tick.tx.schedules.due(book.epochs, now + 2 * LOOK_EVERY, _AT_ONCE)
-    due = [name for name, due_at in coming.items() if due_at <= now]
+def fire_due(tick: Tick, by: datetime) -> datetime | None:
+    """Look at the schedules that are due or stirred; return when to look again, as far as it is known up to `by`."""
+    stirs = tick.tx.schedules.stirs(tick.book.epochs, _AT_ONCE)
+    coming = tick.tx.schedules.due(tick.book.epochs, by, _AT_ONCE)
+    due = [name for name, due_at in coming.items() if due_at <= tick.now]
     # In turns, so that neither sort starves the other.
     names = [*dict.fromkeys(filter(None, chain(*zip_longest(due, stirs.values()))))]
     rows = tick.tx.schedules.load(names) if names else {}
     left = _visit_all(tick, [rows[name] for name in names if name in rows]) if rows else set()
     tick.changes.heeded += [stir for stir, name in stirs.items() if name not in left]
-    moments = {**coming, **{name: row.due_at for name, row in rows.items()}}.values()
-    first = min(filter(None, moments), default=now + LOOK_AGAIN)
-    if left or first <= now or _AT_ONCE in (len(stirs), len(due)):
-        book.fire_at, book.is_firing = now, True
-    else:
-        book.fire_at = min(max(first, now + _GATHER * bool(rows)), now + LOOK_EVERY)
-        book.is_firing = first <= now + 2 * LOOK_EVERY
-    return bool(rows)
-
-
-def stir_schedules(tick: Tick) -> None:
-    """Stir the schedules of the runs that this tick has ended, and be awake for the next fire."""
-    book = tick.book
-    if names := {schedule_name(run.project, run.workflow) for run in tick.runs.ended if run.origin is not None}:
-        tick.changes.stirred = [(home_shard(name, tick.terms.shards), name) for name in sorted(names)]
-        book.fire_at, book.is_firing = min(book.fire_at or tick.now, tick.now + _GATHER), True
-    if book.is_firing:
-        book.look_by(book.fire_at)
+    if left or _AT_ONCE in (len(stirs), len(due)):
+        return tick.now
+    return min(filter(None, {**coming, **{name: row.due_at for name, row in rows.items()}}.values()), default=None)
 
 
 def _visit_all(tick: Tick, rows: Collection[ScheduleRow]) -> set[str]:
