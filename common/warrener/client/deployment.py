@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
@@ -9,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 
 from warrener.client import answers, requests
 from warrener.client.requests import Ask
-from warrener.client.schedules import AsyncScheduleQuestions, ScheduleQuestions
 from warrener.client.views.alerts import AlertDetail, AlertView, ParkedDetail, ParkedView
 from warrener.client.views.fleet import (
     ConfiguredView,
@@ -30,8 +30,11 @@ if TYPE_CHECKING:
     from warrener.workflows.python.builder import Workflow
 
 
-class DeploymentQuestions(ScheduleQuestions):
+class DeploymentQuestions(ABC):
     """The questions of `Client` about the deployment."""
+
+    @abstractmethod
+    def _ask(self, ask: Ask) -> Json: ...
 
     def configuration(self) -> list[ConfiguredView]:
         """List what is configured for all programs while they run."""
@@ -202,8 +205,11 @@ class DeploymentQuestions(ScheduleQuestions):
         return answers.read(AlertDetail, self._ask(Ask("POST", "/alerts/test", safe=False)))
 
 
-class AsyncDeploymentQuestions(AsyncScheduleQuestions):
+class AsyncDeploymentQuestions(ABC):
     """The questions of `AsyncClient` about the deployment."""
+
+    @abstractmethod
+    async def _ask(self, ask: Ask) -> Json: ...
 
     async def configuration(self) -> list[ConfiguredView]:
         """List what is configured for all programs while they run."""

@@ -40,7 +40,6 @@ from .routes import (
     parked,
     revisions,
     runs,
-    schedules,
     scheduling,
     targets,
     task_pages,
@@ -121,7 +120,8 @@ def make_app(gateway: Gateway, *, tokens: Tokens, refusals: Refusals) -> App:
     app.state.gateway = gateway
     parts = (
         runs, interventions, revisions, task_pages, tasks, parked, alerts, deployment, drains, limits, configuration,
-        scheduling, targets, schedules,
+        scheduling,
+        targets,
     )  # fmt: skip
     for part in parts:
         app.include_router(part.router, dependencies=[Depends(caller_of)])
