@@ -3201,6 +3201,20 @@ components:
           - type: 'null'
           default: null
           title: Task Class
+        not_before:
+          anyOf:
+          - format: date-time
+            type: string
+          - type: 'null'
+          default: null
+          title: Not Before
+        expires:
+          anyOf:
+          - format: date-time
+            type: string
+          - type: 'null'
+          default: null
+          title: Expires
       required:
       - key
       title: RunRequest

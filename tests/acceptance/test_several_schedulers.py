@@ -8,11 +8,13 @@ import signal
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from datetime import datetime
 from pathlib import Path
 from random import Random, SystemRandom
 
 import pytest
 
+from trials.load.deploying import deploy
 from trials.load.requests import Load
 from trials.record.history import History, now_s
 from trials.storm.campaign import watched
@@ -20,7 +22,9 @@ from trials.storm.places import PACE, FleetPlace
 from waiting import until
 from warrener.errors import StoreUnavailable
 from warrener.settings import Settings
-from warrener.store import Store
+from warrener.store import Store, Transaction
+from warrener.store.runs import RunFilter
+from warrener.values.zones import SECOND
 
 SHARDS = 64
 MOVED_WITHIN_S, END_WITHIN_S = 10.0, 60.0
@@ -46,11 +50,11 @@ class Owners:
     """Who owns how many shards, as the store has it; and the history of the work that they order."""
 
     def __init__(self, store: Store, history: History) -> None:
-        self._store, self.history = store, history
+        self.store, self.history = store, history
 
     async def spread(self) -> Counter[str | None]:
         try:
-            rows = await self._store.read(lambda tx: tx.shards.all())
+            rows = await self.store.read(lambda tx: tx.shards.all())
         except StoreUnavailable:  # nobody has made the tables yet
             return Counter()
         return Counter(row.owner for row in rows)
@@ -118,3 +122,30 @@ async def test_a_fourth_scheduler_gets_its_share_and_gives_it_back(place: FleetP
             await asyncio.to_thread(place.fleet.stop, "scheduler@4")
         left_s = await owners.even_over(*THREE, within_s=JOINED_WITHIN_S)
         print(f"joined within {came_s:.1f} s, left within {left_s:.1f} s")  # noqa: T201
+
+
+async def test_each_second_has_one_run_while_two_schedulers_are_killed(place: FleetPlace, tmp_path: Path) -> None:
+    tasks = {"choose": {"switch": {"cases": {"true": "yes"}}}}
+    workflows = [
+        {"workflow": f"beat-{n}", "schedule": {"every": "1s", "overlap": "allow"}, "tasks": tasks} for n in range(9)
+    ]
+    async with under_load(place, tmp_path, "timed") as owners:
+        store = owners.store
+        names = await deploy(store, workflows, began := await store.now())
+        for name in THREE[1:]:
+            await owners.history.goes_on(IN_FLIGHT)
+            await asyncio.to_thread(place.kill, name)
+        await owners.even_over("scheduler", within_s=JOINED_WITHIN_S)
+        for name in THREE[1:]:
+            await asyncio.to_thread(place.again, name)
+        await owners.even_over(*THREE, within_s=JOINED_WITHIN_S)
+        ended = await store.now()
+        seconds = [began.replace(microsecond=0) + n * SECOND for n in range(1, (ended - began) // SECOND)]
+
+        def fired(tx: Transaction) -> list[list[datetime]]:
+            runs = [tx.runs.list(RunFilter(workflow=one["workflow"], limit=1_000)) for one in workflows]
+            return [sorted(run.logical_time for run in its)[: len(seconds)] for its in runs]
+
+        await until(lambda: store.read(fired), lambda found: found == [seconds] * len(names), within_s=END_WITHIN_S)
+        for name in names:
+            await store.transact(lambda tx, name=name: tx.schedules.pause(name, ended, "done"))

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from gateways import set_state
 from warrener.ids import RunId, new_run_id
 from warrener.rules.alerts import AlertKind
 from warrener.rules.ordering import NEVER
@@ -135,3 +136,12 @@ async def test_a_backlog_is_told_now_and_then_and_over_at_half_of_it(store: SqlS
     await store.transact(start)
     assert await told(minutes=12) == [True]
     assert await told(minutes=13) == []
+
+
+async def test_a_foreseen_deadline_is_told_once_and_ends_with_its_run(store: SqlStore) -> None:
+    run = await add(store, 3, deadline_at=NOW + timedelta(minutes=9), policy='{"expect_s":600}')
+    watch = watching(store)
+    assert await looked(watch, store) == [("deadline-foreseen", run, False)]
+    assert await looked(watch, store, minutes=1) == []
+    await set_state(store, run, "succeeded")
+    assert await looked(watch, store, minutes=2) == [("deadline-foreseen", run, True)]

@@ -8,6 +8,7 @@ from contextlib import suppress
 from random import Random
 from typing import Any, Literal
 
+from simulation import schedule
 from simulation.broker import SimBroker
 from simulation.checks import BY_HAND, Checks
 from simulation.store import SimStore
@@ -199,6 +200,9 @@ class Client:
 
     async def intend(self, run: str, what: What, detail: str | None = None) -> None:
         await self._write(lambda tx: tx.write(Changes(wanted=[Wish(RunId(run), what, self._now(), None, detail)])))
+
+    async def deploy(self, seed: int) -> None:
+        await self._write(lambda tx: schedule.deploy(seed, self._shards, tx))
 
     async def drain(self, worker: str) -> None:
         await self._write(lambda tx: tx.restraints.drain(Drain("worker", worker, "somebody", "", self._now())))

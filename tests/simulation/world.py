@@ -28,6 +28,7 @@ from simulation.client import Client
 from simulation.damage import Damage
 from simulation.faults import Faults
 from simulation.loop import LIFE, Life, SimLoop, Violation
+from simulation.schedule import faults_of_ledger
 from simulation.store import BEGIN, Disk, SimStore
 from simulation.trace import Trace
 from simulation.work import InsidePerformer, JobPerformer, Ledger, Runners, SimSpool
@@ -180,6 +181,7 @@ class World:
         if not self.deletes_queues:
             await self._until("confirmed submissions are not there", FINAL_WITHIN_S, lambda: self._unknown(client))
             await self._until("not final", FINAL_WITHIN_S, lambda: self._ensure_final(client))
+        await self._until("the ledger is wrong", FINAL_WITHIN_S, lambda: faults_of_ledger(self.disk))
         await self._until("left over", QUIET_WITHIN_S, self._left_over)
         gossip.cancel()
         listening.cancel()
@@ -292,6 +294,8 @@ class World:
     def _plan_work(self, client: Client) -> None:
         rng = self.rng
         number = 0
+        if self.seed % 3 == 1:
+            self._errand_tasks.append(asyncio.ensure_future(client.deploy(self.seed)))
         for _ in range(rng.randint(2, 5)):
             workflow = workflows.workflow(rng)
             keys = [f"key-{number + n}" for n in range(rng.choice((1, 1, 2)))]

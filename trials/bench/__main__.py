@@ -26,7 +26,8 @@ from .transfer import transfer
 
 SITE = "site"
 TASKS = {"waiting": 100_000, "large": 100_000, "facebook": 10_000, "submit": 3_000, "jobs": 1_000, SITE: 10_000}
-SECONDS = {"facebook": 60.0, "ramp": 30.0, "steady": 60.0}
+TASKS |= {"schedules": 10_000}
+SECONDS = {"schedules": 400.0, "facebook": 60.0, "ramp": 30.0, "steady": 60.0}
 
 MAKESPAN = "makespan"
 _MAKESPAN = "Replays of executions in WfFormat, against list scheduling without overhead; a line for each FILE."

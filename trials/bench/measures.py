@@ -19,6 +19,7 @@ from .large import large
 from .places import Place, calls
 from .ramp import ramp
 from .schedulers import schedulers
+from .schedules import schedules
 from .urgent import urgent
 from .waiting import waiting
 
@@ -145,7 +146,7 @@ async def branches(place: Place, tasks: int) -> dict[str, float]:
 Measure = Callable[[Place, int], Awaitable[Mapping[str, object]]]
 MEASURES: dict[str, Measure] = {measure.__name__: measure for measure in (throughput, latency, chain, fan, schedulers)}
 MEASURES |= {"map": items, "branches": branches, "urgent": urgent, "waiting": waiting, "flood": flood, "large": large}
-MEASURES |= {"jobs": jobs, "owners": owners, "limited": limited, "blocked": blocked}
+MEASURES |= {"jobs": jobs, "owners": owners, "limited": limited, "blocked": blocked, "schedules": schedules}
 
 Timed = Callable[[Place, int, float], Awaitable[Mapping[str, object]]]
 TIMED: dict[str, Timed] = {"facebook": facebook, "ramp": ramp, "steady": steady}

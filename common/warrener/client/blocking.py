@@ -114,7 +114,7 @@ class Client(Calling, DeploymentQuestions, Pages):
         this waits and tries again. Raises InvalidWorkflow, GatewayUnavailable, Overloaded.
 
         `rescue`: what an earlier run has done (see `rescue_file`), and this one need not do again.
-        `more`: `task_class`, `project` and `strict`, as `RunAsked` has them.
+        `more`: `task_class`, `project`, `strict`, `not_before` and `expires`, as `RunAsked` has them.
         """
         one = requests.one_run(
             params, key=key, priority=priority, logical_time=logical_time, tags=tags, note=note, rescue=rescue, **more

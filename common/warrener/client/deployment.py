@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
@@ -10,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from warrener.client import answers, requests
 from warrener.client.requests import Ask
+from warrener.client.schedules import AsyncScheduleQuestions, ScheduleQuestions
 from warrener.client.views.alerts import AlertDetail, AlertView, ParkedDetail, ParkedView
 from warrener.client.views.fleet import (
     ConfiguredView,
@@ -30,11 +30,8 @@ if TYPE_CHECKING:
     from warrener.workflows.python.builder import Workflow
 
 
-class DeploymentQuestions(ABC):
+class DeploymentQuestions(ScheduleQuestions):
     """The questions of `Client` about the deployment."""
-
-    @abstractmethod
-    def _ask(self, ask: Ask) -> Json: ...
 
     def configuration(self) -> list[ConfiguredView]:
         """List what is configured for all programs while they run."""
@@ -205,11 +202,8 @@ class DeploymentQuestions(ABC):
         return answers.read(AlertDetail, self._ask(Ask("POST", "/alerts/test", safe=False)))
 
 
-class AsyncDeploymentQuestions(ABC):
+class AsyncDeploymentQuestions(AsyncScheduleQuestions):
     """The questions of `AsyncClient` about the deployment."""
-
-    @abstractmethod
-    async def _ask(self, ask: Ask) -> Json: ...
 
     async def configuration(self) -> list[ConfiguredView]:
         """List what is configured for all programs while they run."""

@@ -111,8 +111,8 @@ def written(run: RunAsked) -> str:
         asked["priority"] = run.priority
     if run.task_class or run.project or run.strict:
         asked |= run.model_dump(include={"task_class", "project", "strict"}, exclude_defaults=True)
-    if run.logical_time is not None:
-        asked["logical_time"] = run.logical_time.isoformat()
+    if run.logical_time or run.not_before or run.expires:
+        asked |= run.model_dump(mode="json", include={"logical_time", "not_before", "expires"}, exclude_none=True)
     if run.tags:
         asked["tags"] = run.tags
     if run.note:
@@ -140,6 +140,11 @@ def _text(value: Json, what: str) -> str:
 def _sent(text: str) -> bytes:
     """Return JSON as it travels. Half a character becomes an escape, so that an error can name its place."""
     return text.encode(errors="backslashreplace")
+
+
+def json_body(value: Json) -> bytes:
+    """Return the body of a request; raises InvalidWorkflow for values that JSON cannot hold."""
+    return _sent(_text(value, "the request"))
 
 
 def submission_of(definition: str, owner: str, runs: Sequence[str]) -> Ask:

@@ -37,6 +37,9 @@ class RunRequest(Part):
     note: NoteText = ""
     task_class: NameText | None = None
     """The class of all its tasks."""
+    not_before: Instant | None = None
+    expires: Instant | None = None
+    """It is cancelled if none of its tasks has started by then."""
 
 
 class Submit(Body):

@@ -15,6 +15,7 @@ remaking.py     the tasks that begin anew when a run leaves its lost site
 retries.py      whether a failed task is tried again, and when
 progress.py     how far an attempt is by its own words, and when it will probably end
 alerts.py       the alerts that admins get
+time/           when work starts: cron lines, calendars, changes of clocks, missed fires
 placing/        which worker gets a task
 fleet/          the members of a fleet: who is alive, who takes which part, who gets less work
 """

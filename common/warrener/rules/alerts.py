@@ -54,6 +54,8 @@ class AlertKind(StrEnum):
     TASK_FAILED = "task-failed"  # a task failed for good; over: it was given another go
     GRACE_MISSED = "grace-missed"  # no worker could start a task in its grace; over: it was given another go
     DEADLINE_MISSED = "deadline-missed"  # a result was not there when it was due; over: it came
+    DEADLINE_FORESEEN = "deadline-foreseen"  # the expected path of a run no longer fits; over: the run has ended
+    SCHEDULE_TROUBLE = "schedule-trouble"  # fires get no runs, against their rules; over: the schedule keeps up again
     RUN_STUCK = "run-stuck"  # a run has made no progress for long; over: it moves again, or ended
     NO_MATCH = "no-match"  # no known worker could do some ready tasks; over: one could, or they are gone
     TASK_POISON = "task-poison"  # workers die of a task; over: it was let out of quarantine
@@ -91,6 +93,8 @@ RULES: Mapping[str, Rule] = MappingProxyType(
         AlertKind.TASK_FAILED: Rule(_E, "task failed", "tasks failed", "given another go"),
         AlertKind.GRACE_MISSED: Rule(_E, "task expired", "tasks expired", "given another go"),
         AlertKind.DEADLINE_MISSED: Rule(_E, "deadline missed", "deadlines missed", "done late"),
+        AlertKind.DEADLINE_FORESEEN: Rule(_W, "run will be late", "runs will be late", "ended"),
+        AlertKind.SCHEDULE_TROUBLE: Rule(_E, "schedule loses fires", "schedules lose fires", "keeping up again"),
         AlertKind.RUN_STUCK: Rule(_W, "run stuck", "runs stuck", "moving again"),
         AlertKind.NO_MATCH: Rule(_W, "requirement not met", "requirements not met", "over"),
         AlertKind.TASK_POISON: Rule(_E, "poisonous task", "poisonous tasks", "released"),

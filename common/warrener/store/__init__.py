@@ -38,6 +38,7 @@ from warrener.store.past import Past
 from warrener.store.restraints import Death, Restraints
 from warrener.store.run_times import RunTimes
 from warrener.store.runs import DefinitionRow, Mark, RunRow, Runs
+from warrener.store.schedules import BackfillRow, FireRow, Fires, ScheduleRow, Schedules
 from warrener.store.shards import Schedulers, Shards
 from warrener.store.tasks import AttemptRow, Need, TaskChange, TaskRow, Tasks, UsageRow
 
@@ -89,6 +90,11 @@ class Changes:
     given_back: list[tuple[RunId, int, str]] = field(default_factory=list)  # kept limits; none that is kept anew
     lapsed: Sequence[Hold] = ()  # holds whose time is over, unless they are renewed meanwhile
     charges: Sequence[Charge] = ()
+    schedules: list[ScheduleRow] = field(default_factory=list)  # their progress
+    backfills: list[BackfillRow] = field(default_factory=list)  # their progress
+    fires: list[FireRow] = field(default_factory=list)  # new, or in place of those that waited
+    stirred: Sequence[tuple[int, str]] = ()  # schedules that their owners should look at, by shard
+    heeded: list[int] = field(default_factory=list)  # stirs that are done with
 
 
 class Transaction(Protocol):
@@ -112,6 +118,8 @@ class Transaction(Protocol):
     delays: Delays
     restraints: Restraints
     limits: Limits
+    schedules: Schedules
+    fires: Fires
 
     def write(self, changes: Changes) -> None:
         """Write changes within the transaction.

@@ -182,11 +182,26 @@ class OpenRun:
     tasks: int
 
 
+@dataclass(frozen=True, slots=True)
+class UnfinishedTask:
+    """A task that is no item, with the unfinished tasks that have to succeed before it."""
+
+    name: str
+    policy: str
+    deadline_at: datetime
+    started_at: datetime | None
+    needs: list[int]
+
+
 class Delays(Protocol):
     """Tasks and runs that take longer than they should."""
 
     def late(self, after: tuple[datetime, str, int], now: datetime, limit: int) -> Sequence[LateTask]:
         """Return unfinished tasks whose deadline has passed, earliest first; `after` is (deadline_at, run, n)."""
+        ...
+
+    def unfinished(self, run: str) -> dict[int, UnfinishedTask]:
+        """Return the unfinished tasks of a run by their numbers."""
         ...
 
     def open_runs(self, after: tuple[datetime, str], before: datetime, limit: int) -> Sequence[OpenRun]:

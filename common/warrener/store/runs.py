@@ -45,6 +45,13 @@ class RunRow:
     most_runs: int | None = None
     when_full: str | None = None
     blocked: bool | None = None
+    origin: str | None = None
+    """Of a run that a fire has started: the id of its backfill, or an empty text."""
+    counts_from: datetime | None = None
+    """The moment from which deadlines and graces count, if not its acceptance: logical time, `not_before`, or retry."""
+    not_before: datetime | None = None
+    """It is blocked until then. This moment and the next are removed once they have come."""
+    expires_at: datetime | None = None
     revised: bool = field(default=False, init=False)
     """Whether its definition, its parameters or its priority have changed since it was read."""
 
@@ -116,6 +123,10 @@ class Runs(Protocol):
     """Runs and definitions."""
 
     def definition(self, digest: str) -> str | None: ...
+    def short_definitions(self, digests: Collection[str]) -> dict[str, str]:
+        """Return those of some definitions that have a few thousand characters at most."""
+        ...
+
     def known(self, names: Collection[RunKey]) -> dict[RunKey, RunRow]:
         """Return the runs of these keys."""
         ...
@@ -125,6 +136,14 @@ class Runs(Protocol):
 
         Returns fewer runs if their definitions are long together.
         """
+        ...
+
+    def timed(self, shards: Collection[int], by: datetime, limit: int) -> Sequence[tuple[datetime, RunId]]:
+        """Return the first runs with a `not_before` up to a moment, and the first that expire by then."""
+        ...
+
+    def has_begun(self, run: RunId) -> bool:
+        """Tell whether an attempt of a run has started, or a call of it was ordered."""
         ...
 
     def count_accepted(self, most: int) -> int:

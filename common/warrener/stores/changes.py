@@ -39,8 +39,10 @@ from warrener.stores.tables import (
     Moment,
     alerts,
     attempts,
+    backfills,
     charges,
     deaths,
+    fires,
     holds,
     inbox,
     intents,
@@ -55,6 +57,8 @@ from warrener.stores.tables import (
     parked,
     penalties,
     runs,
+    schedules,
+    stirs,
     strays,
     tasks,
     to_microseconds,
@@ -70,7 +74,12 @@ _RUN = tuple(field.name for field in fields(RunRow) if field.init)
 _TASK = tuple(column.name for column in tasks.c if column is not tasks.c.changed)
 _RULED = ("closing", "on_failure", "outcome", "blocked")
 _SUBMITTED = ("task_class", "concurrency", "most_runs", "when_full")
-_RUN_CHANGES = ("state", "tasks", "unfinished", "failed", "cancelled", "site", "finished_at", "paused_at", *_RULED)
+_TIMED = ("counts_from", "not_before", "expires_at")
+_SCHEDULE = ("name", "cursor", "next_at", "due_at", "waiting", "filled_to", "is_troubled")
+_BACKFILL = ("id", "cursor", "started", "existing", "refused", "finished_at")
+_RUN_CHANGES = (
+    "state", "tasks", "unfinished", "failed", "cancelled", "site", "finished_at", "paused_at", *_RULED, *_TIMED,
+)  # fmt: skip
 _TASK_CHANGES = (
     "state", "unmet", "level", "ready_at", "due_at", "attempt", "tries", "worker", "boot", "ordered_at", "started_at",
     "finished_at", "cause", "message", "exit_code", "output", "joined", "excused",
@@ -194,14 +203,15 @@ def _rows(field: str, table: Table, values: Callable[[Any], tuple[Any, ...]] | N
 _PARTS = (
     _rows("definitions", workflows, once=True),
     _Edit("new_runs", "insert", runs, _RUN, attrgetter(*_RUN),
-          sparse=(("project",), ("paused_at",), _RULED, ("groups",), ("parent", "parent_n"), _SUBMITTED)),
+          sparse=(("project",), ("paused_at",), _RULED, ("groups",), ("parent", "parent_n"), _SUBMITTED, _TIMED,
+                  ("origin",))),
     _Edit("new_tasks", "insert", tasks, _TASK, _attributes(_TASK),
           sparse=(_HELD + _ENDED + _FAILED, ("project",), _BRANCHED, ("parent",))),
     _rows("needs", needs, tuple, sparse=(("condition",),)),
     _Edit("tasks", "update", tasks, ("run", "n", "state", "attempt", *_TASK_CHANGES, "lane", *_REWRITTEN), _change,
           guards=4, sparse=(("lane",), ("worker",), ("boot",), _ENDED, _FAILED, _BRANCHED, _REWRITTEN)),
     _Edit("runs", "update", runs, ("id", *_RUN_CHANGES, *_REVISED), _changed_run, guards=1,
-          sparse=(("paused_at",), _RULED, _REVISED)),
+          sparse=(("paused_at",), _RULED, _TIMED, _REVISED)),
     _Edit("cut", "delete", needs, ("run", "upstream", "n"), tuple),
     _rows("edges", needs, tuple, anew=True),
     _Edit("old_items", "delete", items, ("run", "n", "first"), tuple),
@@ -230,6 +240,11 @@ _PARTS = (
     _Edit("given_back", "delete", kept_limits, ("run", "n", "name"), tuple),
     _Edit("lapsed", "delete", holds, ("id", "until"), attrgetter("id", "until")),
     _rows("charges", charges, tuple, anew=True),
+    _Edit("schedules", "update", schedules, _SCHEDULE, attrgetter(*_SCHEDULE), guards=1),
+    _Edit("backfills", "update", backfills, _BACKFILL, attrgetter(*_BACKFILL), guards=1),
+    _rows("fires", fires, tuple, anew=True),
+    _rows("stirred", stirs, tuple),
+    _Edit("heeded", "delete", stirs, ("id",), lambda one: (one,)),
 )  # fmt: skip
 LOCKED = tuple(dict.fromkeys(["shards", *(part.table.name for part in _PARTS)]))
 """The tables in the order in which a scheduler locks them. A program that needs several tables for itself locks them in

@@ -29,6 +29,7 @@ from sqlalchemy import (
     SmallInteger,
     Table,
     Text,
+    TextClause,
     TypeDecorator,
     UniqueConstraint,
     text,
@@ -104,6 +105,8 @@ HAS_DEADLINE = text("deadline_at < 253370764800000000 AND finished_at IS NULL") 
 
 IS_ACCEPTED = text("state = 'accepted' AND blocked IS NOT TRUE")
 IS_CONCURRENT = text("concurrency IS NOT NULL AND finished_at IS NULL")
+IS_FIRED = text("origin IS NOT NULL AND finished_at IS NULL")
+IS_WAITING = text("state = 'waiting'")
 IS_OPEN = text("is_open")
 
 AGEING = "(ready_at - CAST(priority + level AS BIGINT) * 600000000)"
@@ -117,6 +120,11 @@ SQLAlchemy of an expression in a way that it could compare.
 def _project() -> Column[str]:
     """Make the column with the project of a row."""
     return Column("project", Text, nullable=False, server_default=text(f"'{DEFAULT_PROJECT}'"))
+
+
+def _partial(name: str, where: TextClause, *columns: str) -> Index:
+    """Make an index of the rows that meet a condition."""
+    return Index(name, *columns, sqlite_where=where, postgresql_where=where)
 
 
 Serial = BigInteger().with_variant(Integer, "sqlite")
@@ -198,57 +206,22 @@ runs = Table(
     Column("concurrency", Text),  # its project and its key
     Column("most_runs", Integer),  # how many runs with that key go on at once
     Column("when_full", Text),
-    Column("blocked", Boolean),  # whether it waits for others with its key; none: no scheduler has decided that
-    Index(
-        "runs_concurrent",
-        "concurrency",
-        "blocked",
-        "accepted_at",
-        "id",
-        sqlite_where=IS_CONCURRENT,
-        postgresql_where=IS_CONCURRENT,
-    ),
-    Index(
-        "runs_children",
-        "parent",
-        "parent_n",
-        sqlite_where=text("parent IS NOT NULL"),
-        postgresql_where=text("parent IS NOT NULL"),
-    ),
-    Index(
-        "runs_paused",
-        "shard",
-        sqlite_where=text("paused_at IS NOT NULL"),
-        postgresql_where=text("paused_at IS NOT NULL"),
-    ),
+    Column("blocked", Boolean),  # whether it waits for its time, or for others with its key; none: undecided
+    Column("origin", Text),  # if a fire has started it: its backfill, or an empty text
+    Column("counts_from", Moment),  # the beginning of its deadlines; none: when its tasks were made
+    Column("not_before", Moment),
+    Column("expires_at", Moment),
+    _partial("runs_not_before", text("not_before IS NOT NULL"), "not_before"),
+    _partial("runs_expires_at", text("expires_at IS NOT NULL"), "expires_at"),
+    _partial("runs_fired", IS_FIRED, "project", "workflow"),
+    _partial("runs_concurrent", IS_CONCURRENT, "concurrency", "blocked", "accepted_at", "id"),
+    _partial("runs_children", text("parent IS NOT NULL"), "parent", "parent_n"),
+    _partial("runs_paused", text("paused_at IS NOT NULL"), "shard"),
     UniqueConstraint("project", "owner", "key", name="runs_project_owner_key"),
-    Index(
-        "runs_accepted",
-        "id",
-        sqlite_where=IS_ACCEPTED,
-        postgresql_where=IS_ACCEPTED,
-    ),
-    Index(
-        "runs_over",
-        "shard",
-        "finished_at",
-        "id",
-        sqlite_where=text("finished_at IS NOT NULL"),
-        postgresql_where=text("finished_at IS NOT NULL"),
-    ),
-    Index(
-        "runs_open",
-        "accepted_at",
-        "id",
-        sqlite_where=text("finished_at IS NULL"),
-        postgresql_where=text("finished_at IS NULL"),
-    ),
-    Index(
-        "runs_sited",
-        "shard",
-        sqlite_where=text("finished_at IS NULL AND site IS NOT NULL"),
-        postgresql_where=text("finished_at IS NULL AND site IS NOT NULL"),
-    ),
+    _partial("runs_accepted", IS_ACCEPTED, "id"),
+    _partial("runs_over", text("finished_at IS NOT NULL"), "shard", "finished_at", "id"),
+    _partial("runs_open", text("finished_at IS NULL"), "accepted_at", "id"),
+    _partial("runs_sited", text("finished_at IS NULL AND site IS NOT NULL"), "shard"),
 )
 
 tasks = Table(
@@ -292,37 +265,10 @@ tasks = Table(
     Column("changed", BigInteger),  # the change number of its last write; the database gives it
     Column("owner", Text),  # that of its run; none in tasks of earlier releases
     PrimaryKeyConstraint("run", "n"),
-    Index(
-        "tasks_ready",
-        "shard",
-        "lane",
-        "level",
-        "deadline_at",
-        "minus_path_s",
-        "ready_at",
-        "run",
-        "n",
-        sqlite_where=IS_READY,
-        postgresql_where=IS_READY,
-    ),
-    Index(
-        "tasks_due",
-        "due_at",
-        sqlite_where=text("due_at IS NOT NULL"),
-        postgresql_where=text("due_at IS NOT NULL"),
-    ),
-    Index(
-        "tasks_late",
-        "deadline_at",
-        sqlite_where=HAS_DEADLINE,
-        postgresql_where=HAS_DEADLINE,
-    ),
-    Index(
-        "tasks_in_flight",
-        "shard",
-        sqlite_where=IS_IN_FLIGHT,
-        postgresql_where=IS_IN_FLIGHT,
-    ),
+    _partial("tasks_ready", IS_READY, "shard", "lane", "level", "deadline_at", "minus_path_s", "ready_at", "run", "n"),
+    _partial("tasks_due", text("due_at IS NOT NULL"), "due_at"),
+    _partial("tasks_late", HAS_DEADLINE, "deadline_at"),
+    _partial("tasks_in_flight", IS_IN_FLIGHT, "shard"),
 )
 
 IS_TAG = text("n > 0")
@@ -334,7 +280,7 @@ marks = Table(
     Column("n", Integer, nullable=False),  # 0: the note of the run; from 1 on: its tags
     Column("text", Text, nullable=False),
     PrimaryKeyConstraint("run", "n"),
-    Index("marks_tag", "text", "run", sqlite_where=IS_TAG, postgresql_where=IS_TAG),
+    _partial("marks_tag", IS_TAG, "text", "run"),
 )
 
 needs = Table(
@@ -360,7 +306,7 @@ maps = Table(
     Column("failed", Integer, nullable=False),
     Column("is_open", Boolean, nullable=False),
     PrimaryKeyConstraint("run", "n"),
-    Index("maps_open", "shard", sqlite_where=IS_OPEN, postgresql_where=IS_OPEN),
+    _partial("maps_open", IS_OPEN, "shard"),
 )
 
 items = Table(
@@ -668,12 +614,7 @@ alerts = Table(
     Column("note", Text),
     _project(),
     UniqueConstraint("message_id", name="alerts_message"),
-    Index(
-        "alerts_unsorted",
-        "id",
-        sqlite_where=text("sorted_at IS NULL"),
-        postgresql_where=text("sorted_at IS NULL"),
-    ),
+    _partial("alerts_unsorted", text("sorted_at IS NULL"), "id"),
     Index("alerts_episode", "episode", "id"),
 )
 
@@ -695,11 +636,102 @@ letters = Table(
     Column("ended_at", Moment),
     Column("outcome", Text),  # how it went, or why it waits
     UniqueConstraint("token", name="letters_token"),
-    Index(
-        "letters_waiting",
-        "try_at",
-        sqlite_where=text("ended_at IS NULL"),
-        postgresql_where=text("ended_at IS NULL"),
-    ),
+    _partial("letters_waiting", text("ended_at IS NULL"), "try_at"),
     Index("letters_fold", "destination", "fold", "id"),
+)
+
+deployed = Table(
+    "deployed",
+    metadata,
+    Column("schedule", Text, nullable=False),  # project/workflow
+    Column("version", Integer, nullable=False),
+    Column("digest", Text),  # none: the workflow was removed
+    Column("rule", Text),  # JSON: its schedule and calendars
+    Column("since", Moment, nullable=False),
+    Column("owner", Text, nullable=False),
+    Column("by", Text, nullable=False),
+    Column("at", Moment, nullable=False),
+    PrimaryKeyConstraint("schedule", "version"),
+    Index("deployed_digest", "digest"),
+)
+
+schedules = Table(
+    "schedules",
+    metadata,
+    Column("name", Text, primary_key=True),
+    Column("shard", SmallInteger, nullable=False),
+    Column("version", Integer, nullable=False),
+    Column("paused_at", Moment),
+    Column("paused_for", Text, nullable=False),
+    # From here on it is the scheduler's.
+    Column("cursor", Moment, nullable=False),
+    Column("next_at", Moment),
+    Column("due_at", Moment),
+    Column("waiting", Integer, nullable=False),
+    Column("filled_to", Moment),
+    Column("is_troubled", Boolean, nullable=False),
+    _partial("schedules_due", text("due_at IS NOT NULL"), "due_at"),
+)
+
+stirs = Table(
+    "stirs",
+    metadata,
+    Column("id", Serial, primary_key=True, autoincrement=True),
+    Column("shard", SmallInteger, nullable=False),
+    Column("schedule", Text, nullable=False),
+)
+
+fires = Table(
+    "fires",
+    metadata,
+    Column("schedule", Text, nullable=False),
+    Column("logical_time", Moment, nullable=False),
+    Column("origin", Text, nullable=False),
+    Column("offset_s", Integer, nullable=False),
+    Column("tz", Text, nullable=False),
+    Column("version", Integer, nullable=False),
+    Column("at", Moment, nullable=False),
+    Column("state", Text, nullable=False),
+    Column("reason", Text),
+    Column("detail", Text),
+    Column("run", Text),
+    PrimaryKeyConstraint("schedule", "logical_time", "origin"),
+    Index("fires_at", "at"),
+    _partial("fires_waiting", IS_WAITING, "schedule", "logical_time"),
+)
+
+folded_fires = Table(
+    "folded_fires",
+    metadata,
+    Column("schedule", Text, nullable=False),
+    Column("day", Moment, nullable=False),  # its beginning in UTC
+    Column("started", Integer, nullable=False),
+    Column("skipped", Integer, nullable=False),
+    Column("seconds", LargeBinary, nullable=False),  # by zlib: a bit for each second that was a run's logical time
+    PrimaryKeyConstraint("schedule", "day"),
+)
+
+backfills = Table(
+    "backfills",
+    metadata,
+    Column("id", Text, primary_key=True),
+    Column("schedule", Text, nullable=False),
+    Column("version", Integer, nullable=False),
+    Column("begins_at", Moment, nullable=False),
+    Column("ends_at", Moment, nullable=False),
+    Column("parallel", Integer, nullable=False),
+    Column("newest_first", Boolean, nullable=False),
+    Column("again", Boolean, nullable=False),
+    Column("task_class", Text, nullable=False),
+    Column("total", Integer, nullable=False),
+    Column("by", Text, nullable=False),
+    Column("at", Moment, nullable=False),
+    Column("wish", Text, nullable=False),
+    # From here on it is the scheduler's.
+    Column("cursor", Moment, nullable=False),
+    Column("started", Integer, nullable=False),
+    Column("existing", Integer, nullable=False),
+    Column("refused", Integer, nullable=False),
+    Column("finished_at", Moment),
+    Index("backfills_schedule", "schedule", "finished_at"),
 )

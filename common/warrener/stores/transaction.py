@@ -17,6 +17,7 @@ from warrener.store.past import Past
 from warrener.store.restraints import Restraints
 from warrener.store.run_times import RunTimes
 from warrener.store.runs import Runs
+from warrener.store.schedules import Fires, Schedules
 from warrener.store.shards import Schedulers, Shards
 from warrener.store.tasks import Tasks
 from warrener.stores.changes import count_change, write_to_postgresql, write_to_sqlite
@@ -36,6 +37,8 @@ from warrener.stores.queries.run_times import SqlRunTimes
 from warrener.stores.queries.runs import SqlRuns
 from warrener.stores.queries.shards import SqlSchedulers, SqlShards
 from warrener.stores.queries.tasks import SqlTasks
+from warrener.stores.queries.time.fires import SqlFires
+from warrener.stores.queries.time.schedules import SqlSchedules
 from warrener.stores.tables import scheduling, targets
 
 
@@ -62,6 +65,8 @@ class SqlTransaction:
         self.delays: Delays = SqlDelays(connection)
         self.restraints: Restraints = SqlRestraints(connection)
         self.limits: Limits = SqlLimits(connection)
+        self.schedules: Schedules = SqlSchedules(connection)
+        self.fires: Fires = SqlFires(connection)
 
     def write(self, changes: Changes) -> None:
         if self._connection.dialect.name == "postgresql":

@@ -8,6 +8,7 @@ imports/       workflows and executions of other systems
 fields/        the fields of a workflow and of its tasks, with their defaults
 sections.py    the sections `env`, `stage`, `job` and `call`
 templates/     `{{ … }}` inside a section
+time/          the schedule of a workflow
 graph/         what the needs of tasks lead to: circles, dead ends, clean-ups
 definition.py  a workflow that passed its checks
 planning.py    the plan of one run

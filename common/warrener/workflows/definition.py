@@ -57,6 +57,8 @@ from warrener.workflows.templates.templates import (
     RUN_FIELDS,
     References,
 )
+from warrener.workflows.time.params import unfit_params
+from warrener.workflows.time.reading import read_schedule
 
 T = TypeVar("T")
 
@@ -151,6 +153,7 @@ class Definition:
         tasks = _parse_tasks(workflow, problems, children, inner if isinstance(inner, dict) else ()) if workflow else ()
         if not accepted:
             try_fixed(tasks, problems)
+            _check_schedule(definition, workflow, problems, is_inner=known is not None)
         problems.extend(_wrong_limits(tasks, children))
         whole = _whole(tasks, children)
         if known is None and whole > MOST_WITHIN and not accepted:
@@ -213,6 +216,15 @@ _read_accepted = Recent(
     lambda text: Definition._parse(json.loads(text), dotted, accepted=True),  # noqa: SLF001
     characters=_KEPT_TEXT,
 )
+
+
+def _check_schedule(
+    definition: Mapping[str, Json], workflow: fields.WrittenWorkflow | None, problems: list[Problem], *, is_inner: bool
+) -> None:
+    if is_inner and "schedule" in definition:
+        problems.append(Problem(("schedule",), "only the outermost workflow has one"))
+    elif (schedule := read_schedule(definition, problems)) is not None and workflow is not None:
+        problems.extend(unfit_params(schedule, workflow.params))
 
 
 def _limits(tasks: Sequence[ParsedTask], children: Mapping[str, Definition]) -> frozenset[Use]:

@@ -113,6 +113,8 @@ _GENERAL: Schema = {
     "timeout": _duration("How long one attempt may run."),
     "lease": _duration("How long an attempt may go without a heartbeat; minutes for work that outlives outages."),
     "grace": _duration("How late it may start; after that it expires."),
+    "grace_from": _text("The beginning of its grace.", enum=["ready", "run", "logical"], default="ready"),
+    "deadline_at": _text("The time of day at which its result is due: 06:00, or 06:00 Europe/Berlin."),
     "deadline": _duration("When its result is due, counted from the run's beginning."),
     "expect": _duration("The expected run time; without it, earlier runs tell."),
     "retry": {"$ref": "#/$defs/retry"},
@@ -272,6 +274,37 @@ _TASK: Schema = {
     **_SECTIONS,
 }  # fmt: skip
 
+_SOME: Schema = {"type": ["string", "array"], "items": {"type": "string"}}
+
+_SCHEDULE: Schema = {
+    "cron": {**_SOME, "description": "Minute, hour, day, month and weekday; one line, or several."},
+    "every": _duration("Even steps of real time."),
+    "anchor": _text("One of the instants of every; default: from, else the beginning of 1970 in UTC."),
+    "at": {**_SOME, "description": "Single moments."},
+    "zone": _text("A zone of the tz database.", default="UTC"),
+    "days": _text("Which day fields of a cron line a day has to match.", enum=["either", "both"]),
+    "clock": _object(
+        {
+            "missing": _text("For a wall time that the clocks jump over.", enum=["after", "skip"]),
+            "repeated": _text("For a wall time that comes twice.", enum=["first", "both"]),
+        },
+        says="The rules for a change of clocks.",
+    ),
+    "except": {**_SOME, "description": "Days without fires: calendars, dates, ranges, or cron lines."},
+    "shift": _text("Where the fires of such a day go.", enum=["skip", "next", "previous"]),
+    "from": _text("Its first day or moment."),
+    "until": _text("Its last day, or the moment at which it ends."),
+    "misfire": _text("Which missed fires still run.", enum=["latest", "skip", "all"]),
+    "late": _duration("A later fire is missed; 5m unless said."),
+    "catch_up": _duration("An older missed fire never runs."),
+    "overlap": _text(
+        "The fate of a fire while an earlier run goes on.",
+        enum=["queue", "skip", "replace_waiting", "cancel_running", "allow"],
+    ),
+    "jitter": _duration("The longest delay by which its fires are spread."),
+    "params": {"type": "object", "description": "The parameters of its runs; templates know logical, previous, next."},
+}
+
 _TOP: Schema = {
     "workflow": _text("The workflow's name.", pattern="^[a-z0-9]([a-z0-9-]{0,62}[a-z0-9])?$"),
     "version": _text("A label of this version, in quotes.", maxLength=64),
@@ -290,6 +323,8 @@ _TOP: Schema = {
         },
         required=("key",), says="How many runs with the same key go on at once.",
     ),
+    "schedule": _object(_SCHEDULE, says="When it runs, once it is deployed.") | {"type": ["object", "string"]},
+    "calendars": _map(_SOME, "Days by a name, for the except of the schedule."),
     "defaults": _object(_GENERAL, says="The defaults of all tasks."),
     "finally": {
         "type": "array", "items": {"type": "string"},

@@ -43,7 +43,9 @@ class Planner:
         """The cost of planning so far, in characters that are looked through."""
 
     def run(self, owner: str, request: RunRequest, *, now: datetime, shards: int, rng: Random, project: str) -> RunRow:
-        """Make the row of the next run; raises InvalidWorkflow if it has no key of `concurrency`, and needs one."""
+        """Make the row of the next run; raises InvalidWorkflow for its key of `concurrency`, or its times."""
+        if request.expires and request.not_before and request.expires <= request.not_before:
+            raise InvalidWorkflow(["expires: the run would expire before it may begin; give a later moment"])
         key = None
         if self._definition.concurrency is not None:
             facts = RunFacts("", owner, request.logical_time)
@@ -87,6 +89,7 @@ def make_run(
     """
     rule = definition.concurrency
     shard = shard_for(RunKey(owner, request.key, project) if key is None else RunKey("", key, project), shards)
+    not_before = request.not_before if request.not_before and request.not_before > now else None
     return RunRow(
         id=new_run_id(now, shard, rng),
         shard=shard,
@@ -107,6 +110,10 @@ def make_run(
         concurrency=key and f"{project}/{key}",
         most_runs=None if rule is None else rule.max,
         when_full=None if rule is None else rule.when_full,
+        blocked=True if not_before else None,
+        counts_from=not_before,
+        not_before=not_before,
+        expires_at=request.expires,
     )
 
 

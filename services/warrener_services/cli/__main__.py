@@ -24,6 +24,7 @@ from .fleet import drain, elastic, find, limits, targets, workers
 from .imports import import_
 from .programs import config, health, serve, settings
 from .runs import init, interventions, logs, revisions, runs, submit, tasks, validate
+from .time import backfill, deploy, schedules
 from .upkeep import alerts, archive, backup, clean, parked
 
 _EPILOG = """\
@@ -86,7 +87,8 @@ def _top(
 
 
 for _part in (
-    submit, runs, tasks, interventions, revisions, logs, init, validate, plan, import_, serve, workers, drain, limits,
+    submit, runs, tasks, interventions, revisions, logs, init, validate, plan, import_,
+    deploy, schedules, backfill, serve, workers, drain, limits,
     scheduling, targets, find, settings, config, health, elastic, parked, alerts, archive, backup, clean, doctor,
 ):  # fmt: skip
     _part.register(app)

@@ -38,7 +38,11 @@ async def accept(gateway: Gateway, caller: Caller, body: bytes) -> Submitted:
 
     Raises InvalidWorkflow with every problem, Unreadable, Conflict, Overloaded.
     """
-    found = await checked(gateway, caller, body)
+    return await admit(gateway, await checked(gateway, caller, body))
+
+
+async def admit(gateway: Gateway, found: Checked) -> Submitted:
+    """Accept the runs of a submission that passed its check; raises InvalidWorkflow, Conflict, Overloaded."""
     misfits, warnings = await misfits_of(gateway, found), unmatched(gateway, found)
     misfits += warnings if found.strict else ()
     most = (await gateway.files()).scheduling.quota(found.rows[0].owner).max_queued

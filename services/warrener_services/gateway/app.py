@@ -40,6 +40,7 @@ from .routes import (
     parked,
     revisions,
     runs,
+    schedules,
     scheduling,
     targets,
     task_pages,
@@ -120,8 +121,7 @@ def make_app(gateway: Gateway, *, tokens: Tokens, refusals: Refusals) -> App:
     app.state.gateway = gateway
     parts = (
         runs, interventions, revisions, task_pages, tasks, parked, alerts, deployment, drains, limits, configuration,
-        scheduling,
-        targets,
+        scheduling, targets, schedules,
     )  # fmt: skip
     for part in parts:
         app.include_router(part.router, dependencies=[Depends(caller_of)])

@@ -29,6 +29,7 @@ from warrener_services.scheduler.tick.profiles import first_profile
 
 from .acts.claims import on_claims, settle_early
 from .acts.deliveries import parked, read_new
+from .acts.due import expire_overdue
 from .acts.flow import intents
 from .acts.flow.closing import close
 from .acts.flow.going_on import Reopening
@@ -45,6 +46,7 @@ from .acts.portions import declare
 from .acts.reports import dismiss, on_reports
 from .acts.store_news import is_time, lift, look_around, refill, try_again
 from .acts.submissions import on_submit
+from .acts.time.looks import keep_time, stir_schedules
 from .book.book import Book
 from .book.fleet.fleet import Fleet
 from .book.growths import Growth
@@ -207,7 +209,9 @@ class Engine:
             look_around(tick)
             write_part(tick)  # what it completes is no intent any more at the next look
             recall(tick)
-        close(tick)
+        _settle(tick)
+        if look and keep_time(tick):
+            _settle(tick)
         admit_next(tick)
         ask_for_attributes(tick)
         self.book.learn(now)
@@ -215,6 +219,7 @@ class Engine:
         leave_lost_sites(tick)
         release(tick)
         tell(tick)
+        stir_schedules(tick)
         self._leave_out(tx, now)
         changes = tick.close(sent)
         posted = [message for _, message in tick.out.posted]
@@ -284,6 +289,13 @@ class Engine:
             return None
         set_aside(self.book, tick.doing, in_short(error), tick.now)
         return tick.doing
+
+
+def _settle(tick: Tick) -> None:
+    """Carry the ends of tasks on to their successors and runs; successors may be too late already."""
+    close(tick)
+    while expire_overdue(tick):
+        close(tick)
 
 
 def _order_ends_at(row: TaskRow, old: Book, now: datetime, timeout: timedelta) -> datetime:

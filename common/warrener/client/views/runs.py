@@ -32,6 +32,8 @@ class RunAsked(Asked):
     project: ProjectText | None = Field(default=None, description="Its project: a part of its key, and of its folder.")
     strict: bool = Field(default=False, description="Refuse it if no known worker could do one of its tasks.")
     logical_time: Instant | None = Field(default=None, description="The moment that the run is about.")
+    not_before: Instant | None = Field(default=None, description="It waits until this moment.")
+    expires: Instant | None = Field(default=None, description="It is cancelled if no task has started by then.")
     tags: list[TagText] = Field(
         default_factory=list, max_length=MOST_TAGS, description="Words to find the run again by."
     )
@@ -139,6 +141,7 @@ class RunView(View):
     state: Text
     priority: Number | None = None
     logical_time: Instant | None = None
+    not_before: Instant | None = Field(default=None, description="While it waits for this moment.")
     site: Text | None = None
     parent: Text | None = Field(default=None, description="Of an inner run: the run that it works for.")
     accepted_at: Instant

@@ -22,6 +22,7 @@ from warrener.stores.tables import (
     alerts,
     attempts,
     deaths,
+    deployed,
     interventions,
     items,
     letters,
@@ -44,7 +45,9 @@ _PARTS = (tasks, needs, maps, items, attempts, usage, deaths, strays, interventi
 _PAGES_AT_ONCE = 500
 """A page has 4 KiB."""
 
-_UNUSED = ~exists().where(runs.c.digest == workflows.c.digest)
+_UNUSED = ~exists().where(runs.c.digest == workflows.c.digest) & ~exists().where(
+    deployed.c.digest == workflows.c.digest
+)
 
 _TABLES = {table.name: table for table in (*_PARTS, runs)}
 

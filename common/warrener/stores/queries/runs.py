@@ -4,10 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from dataclasses import fields
+from datetime import datetime
 from functools import lru_cache
 from typing import Any
 
-from sqlalchemy import Connection, Integer, Row, Select, Text, and_, bindparam, case, func, select
+from sqlalchemy import (
+    ColumnElement,
+    Connection,
+    Executable,
+    Integer,
+    Row,
+    Select,
+    Text,
+    and_,
+    bindparam,
+    case,
+    exists,
+    func,
+    select,
+    union_all,
+)
 
 from warrener.ids import RunId, RunKey, TaskRef
 from warrener.runs import RunState, ending, move_run
@@ -16,17 +32,25 @@ from warrener.stores.queries.intents import is_wanted
 from warrener.stores.queries.search import MOST_RUNS, MOST_TASKS, candidates, conditions_of
 from warrener.stores.queries.shards import among, owned
 from warrener.stores.rows import Rows, texts
-from warrener.stores.tables import IS_ACCEPTED, IS_CONCURRENT, marks, runs, workflows
+from warrener.stores.tables import IS_ACCEPTED, IS_CONCURRENT, attempts, marks, runs, tasks, workflows
 
 _NAMES = tuple(field.name for field in fields(RunRow) if field.init)
 _COLUMNS = tuple(runs.c[name] for name in _NAMES)
 _CONCURRENT = [
     select(*_COLUMNS)
     .where(IS_CONCURRENT, runs.c.concurrency == bindparam("key"), runs.c.blocked == blocked)
+    .where(runs.c.not_before.is_(None))
     .order_by(runs.c.accepted_at, runs.c.id)
     .limit(bindparam("limit", type_=Integer()))
     for blocked in (False, True, None)
 ]
+_HAS_BEGUN = select(
+    exists().where(
+        tasks.c.run == bindparam("run"), tasks.c.attempt > 0, tasks.c.started_at.is_not(None) | (tasks.c.kind == "call")
+    )
+    | exists().where(attempts.c.run == bindparam("run"), attempts.c.started_at.is_not(None))
+)
+_SHORT_DEFINITION = 16 * 1024
 _LONG_DEFINITION = 256 * 1024
 """A longer definition is not read with accepted runs, because planning such a run takes too long for a tick."""
 _MOST_DEFINITIONS = 8 * 1024 * 1024
@@ -43,6 +67,10 @@ class SqlRuns:
         found: str | None = self._connection.scalar(select(workflows.c.definition).where(workflows.c.digest == digest))
         return found
 
+    def short_definitions(self, digests: Collection[str]) -> dict[str, str]:
+        query, given = _by_digests(self._connection.dialect.name)
+        return {row[0]: row[1] for row in self._connection.execute(query, given.bind((one,) for one in digests))}
+
     def known(self, names: Collection[RunKey]) -> dict[RunKey, RunRow]:
         query, given = _known(self._connection.dialect.name)
         rows = [_run(row) for row in self._connection.execute(query, given.bind(names))]
@@ -51,6 +79,13 @@ class SqlRuns:
     def accepted(self, shards: Collection[int], limit: int) -> Sequence[tuple[RunRow, str | None]]:
         rows = self._connection.execute(_accepted(self._connection.dialect.name, owned(shards)), {"limit": limit})
         return [(_run(row), row.definition) for row in rows]
+
+    def timed(self, shards: Collection[int], by: datetime, limit: int) -> Sequence[tuple[datetime, RunId]]:
+        rows = self._connection.execute(_timed(owned(shards)), {"by": by, "limit": limit})
+        return sorted((moment, run) for moment, run in rows)
+
+    def has_begun(self, run: RunId) -> bool:
+        return bool(self._connection.scalar(_HAS_BEGUN, {"run": run}))
 
     def count_accepted(self, most: int) -> int:
         some = select(runs.c.shard).where(IS_ACCEPTED).limit(most)  # as the index `runs_accepted`
@@ -177,6 +212,10 @@ def _state_of(run: RunRow) -> RunState:
         return RunState.RUNNING if run.tasks else RunState.ACCEPTED
 
 
+def _length(dialect: str) -> ColumnElement[int]:
+    return (func.octet_length if dialect == "postgresql" else func.length)(workflows.c.definition)
+
+
 @lru_cache
 def _accepted(dialect: str, shards: tuple[int, ...]) -> Select[Any]:
     """Select accepted runs with their definitions, as long as these are short enough; runs at every look."""
@@ -187,8 +226,7 @@ def _accepted(dialect: str, shards: tuple[int, ...]) -> Select[Any]:
         .limit(bindparam("limit", type_=Integer()))
         .subquery()
     )
-    measure = func.octet_length if dialect == "postgresql" else func.length
-    length = measure(workflows.c.definition)
+    length = _length(dialect)
     short = length <= _LONG_DEFINITION
     before = func.sum(case((short, length), else_=0)).over(order_by=found.c.id, rows=(None, -1))
     definition = case((short, workflows.c.definition)).label("definition")
@@ -201,9 +239,26 @@ def _accepted(dialect: str, shards: tuple[int, ...]) -> Select[Any]:
 
 
 @lru_cache
+def _timed(shards: tuple[int, ...]) -> Executable:
+    ours, limit = among(runs.c.shard, shards), bindparam("limit", type_=Integer())
+    firsts = (
+        select(moment, runs.c.id).where(moment <= bindparam("by"), ours).order_by(moment).limit(limit).subquery()
+        for moment in (runs.c.not_before, runs.c.expires_at)
+    )
+    return union_all(*(select(one) for one in firsts))
+
+
+@lru_cache
 def _by_ids(dialect: str) -> tuple[Select[Any], Rows]:
     given = texts(dialect)
     return select(*_COLUMNS).join(given.table, runs.c.id == given.table.c.text), given
+
+
+@lru_cache
+def _by_digests(dialect: str) -> tuple[Select[Any], Rows]:
+    given = texts(dialect)
+    query = select(workflows.c.digest, workflows.c.definition).where(_length(dialect) <= _SHORT_DEFINITION)
+    return query.join(given.table, workflows.c.digest == given.table.c.text), given
 
 
 @lru_cache

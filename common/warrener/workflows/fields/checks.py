@@ -13,8 +13,8 @@ from warrener.values.problems import Path, Problem, findings
 from warrener.workflows.sections import OPEN
 
 NOT_BUILT = {
-    "workflow": ("schedule", "schedules", "datasets", "target", "awaits"),
-    "task": ("schedule", "datasets", "produces", "pool", "wait", "gang", "preemptible", "awaits", "cache"),
+    "workflow": ("datasets", "target", "awaits"),
+    "task": ("datasets", "produces", "pool", "wait", "gang", "preemptible", "awaits", "cache"),
     "env": ("image", "modules", "conda", "packages", "requirements_file"),
     "stage": (),
     "job": ("container", "containers", "image", "conda", "modules", "user"),
@@ -29,7 +29,10 @@ _ELSEWHERE = {
     "workflow": dict.fromkeys(
         ("on_site_lost", "requires", "prefer", "spread", "together"), "into defaults, or into a task"
     ),
-    "task": {"target": "into the job: job: {target: hpc, …}", "concurrency": "at the top, beside tasks:"},
+    "task": {
+        "target": "into the job: job: {target: hpc, …}",
+        **dict.fromkeys(("concurrency", "schedule"), "at the top, beside tasks:"),
+    },
     "job": {"site": "into the task, beside job:"},
     "env": {"site": "into the task, beside env:"},
 }

@@ -13,6 +13,7 @@ from warrener.workflows.fields.placement import Prefer, Requires, Spread, Togeth
 
 OnLost = Literal["retry", "hold", "fail"]
 Within = Literal["path", "fifo", "lifo"]
+GraceFrom = Literal["ready", "run", "logical"]
 OnSiteLost = Literal["wait", "remake", "fail"]
 
 
@@ -44,7 +45,10 @@ class Policy(BaseModel):
     lease_s: float | None = None
     """How long an attempt may go without a heartbeat."""
     grace_s: float | None = None
-    """How late the task may start, counted from when it could have; then it expires."""
+    """How late the task may start, counted as `grace_from` says; then it expires."""
+    grace_from: GraceFrom = "ready"
+    deadline_at: str | None = None
+    """The time of day at which the result is due, with its zone unless that is UTC."""
     deadline_s: float | None = None
     """When the result is due, counted from the run's beginning; this only orders ready tasks."""
     expect_s: float | None = None

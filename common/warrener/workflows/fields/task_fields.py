@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Annotated, Any
 
-from pydantic import BeforeValidator, Field, PlainValidator
+from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator
 
 from warrener import lanes
 from warrener.ids import is_name
@@ -15,6 +15,7 @@ from warrener.rules.joins import Join
 from warrener.rules.limits import ATTEMPT, FAMILY, KEEPS, LARGEST, MOST_LIMITS, NAME, QUOTA, Use
 from warrener.rules.ordering import DEFAULT_PRIORITY
 from warrener.rules.retries import Duration, PositiveDuration, Retry
+from warrener.rules.time.deadlines import check_wall_time
 from warrener.values.json_text import Json
 from warrener.values.problems import Path, printable, show
 from warrener.workflows.fields.chains import Behind
@@ -22,7 +23,7 @@ from warrener.workflows.fields.checks import Written
 from warrener.workflows.fields.for_each import ForEachFields
 from warrener.workflows.fields.needs import Needed
 from warrener.workflows.fields.placement import Prefer, Requires, Spread, Togetherness
-from warrener.workflows.fields.policy import AbortOn, Approve, OnLost, OnSiteLost, Policy
+from warrener.workflows.fields.policy import AbortOn, Approve, GraceFrom, OnLost, OnSiteLost, Policy
 from warrener.workflows.fields.repeat import Repeat
 from warrener.workflows.templates.grammar import OPEN
 from warrener.workflows.templates.templates import compile_template
@@ -99,7 +100,9 @@ class Defaults(Written):
     timeout: PositiveDuration | None = None
     lease: PositiveDuration | None = None
     grace: Duration | None = None
+    grace_from: GraceFrom = "ready"
     deadline: Duration | None = None
+    deadline_at: Annotated[str, AfterValidator(check_wall_time)] | None = None
     expect: Duration | None = None
     retry: Retry = Retry()
     on_lost: OnLost = "retry"

@@ -263,6 +263,8 @@ def _policy(task: TaskFields, section: Mapping[str, Json], *, closes: bool) -> P
         lease_s=_seconds(task.lease),
         grace_s=_seconds(task.grace),
         deadline_s=_seconds(task.deadline),
+        grace_from=task.grace_from,
+        deadline_at=task.deadline_at,
         expect_s=_seconds(task.expect),
         retry=task.retry,
         on_lost=task.on_lost,

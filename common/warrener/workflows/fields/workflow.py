@@ -7,13 +7,13 @@ is collected, and none is raised here.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from pydantic import AfterValidator, Field
 
 from warrener.values.json_text import Json
-from warrener.values.problems import Problem
+from warrener.values.problems import Problem, printable
 from warrener.workflows.fields.checks import NameRule, Written, check_fields, check_name, without_not_built
 from warrener.workflows.fields.params import Param, read_params
 from warrener.workflows.fields.sites import with_sites
@@ -71,6 +71,8 @@ class WorkflowTop(Written):
     site: SiteName = ""
     task_class: ClassName = Field(default="", alias="class")
     concurrency: Concurrency | None = None
+    schedule: Any = None
+    calendars: dict[str, Any] = Field(default={})
     defaults: dict[str, Any] = Field(default={})
     tasks: dict[str, Any]
     closing: tuple[str, ...] = Field(default=(), alias="finally", max_length=1_000)
@@ -115,6 +117,8 @@ def read(definition: Mapping[str, Json], problems: list[Problem]) -> WrittenWork
     defaults = read_defaults(({"class": header.task_class} if header.task_class else {}) | header.defaults, problems)
     reader = TaskReader(defaults, header.tasks, problems, frozenset(header.closing), groups)
     tasks = with_sites(tuple(reader.read(name) for name in header.tasks), header.site, header.tasks, problems)
+    if isinstance(header.schedule, dict) and isinstance(zone := header.schedule.get("zone"), str):
+        tasks = tuple(_in_zone(task, zone) for task in tasks)
     if sum(task.policy.adds for task in tasks) > MAX_ADDING:
         says = f"more than {MAX_ADDING} tasks add others, and each time the whole workflow is read again"
         problems.append(Problem(("tasks",), f"{says}; let one task add them all"))
@@ -125,6 +129,14 @@ def read(definition: Mapping[str, Json], problems: list[Problem]) -> WrittenWork
     return WrittenWorkflow(
         header.workflow, header.version, params, tasks, header.closing, on_failure, groups, header.concurrency
     )
+
+
+def _in_zone(task: WrittenTask, zone: str) -> WrittenTask:
+    """Give the wall time of a deadline the zone of the schedule, unless it has its own."""
+    wall = task.policy.deadline_at
+    if wall is None or " " in wall:
+        return task
+    return replace(task, policy=task.policy.model_copy(update={"deadline_at": f"{wall} {printable(zone)}"}))
 
 
 def _header(fields: Mapping[str, Json], problems: list[Problem]) -> WorkflowTop | None:

@@ -85,6 +85,8 @@ class Task:
     lease: timedelta | float | str | None = None
     grace: timedelta | float | str | None = None
     deadline: timedelta | float | str | None = None
+    grace_from: str | None = None
+    deadline_at: str | None = None
     expect: timedelta | float | str | None = None
     retry: Mapping[str, Any] | int | None = None
     on_lost: str | None = None
@@ -159,7 +161,7 @@ _FIELDS = (
     "description", "join", "when", "recovers", "allow_failure", "for_each", "delay", "approve", "adds", "repeat",
     "cleanup", "undo", "abort_on", "decides", "group", "priority", "weight", "timeout", "lease", "grace", "deadline",
     "expect", "retry", "on_lost", "on_site_lost", "limits", "site", "requires", "prefer", "spread", "together",
-    "added_by", "env", "stage", "job", "call", "switch", "workflow", "params",
+    "grace_from", "deadline_at", "added_by", "env", "stage", "job", "call", "switch", "workflow", "params",
 )  # fmt: skip
 
 
@@ -198,6 +200,8 @@ class Workflow:
         site: str | None = None,
         task_class: str | None = None,
         concurrency: Mapping[str, Any] | None = None,
+        schedule: Mapping[str, Any] | str | None = None,
+        calendars: Mapping[str, Any] | None = None,
     ) -> None:
         self.name = name
         self.params = _References("params", params or {})
@@ -210,7 +214,7 @@ class Workflow:
         """The number of a task's attempt, from 1."""
         self._top = {"workflow": name, "version": version, "description": description, "params": params, "site": site,
                      "on_failure": on_failure, "max_parallel": max_parallel, "groups": groups, "class": task_class,
-                     "concurrency": concurrency}  # fmt: skip
+                     "concurrency": concurrency, "schedule": schedule, "calendars": calendars}  # fmt: skip
         self._defaults = defaults
         self._tasks: dict[str, Task] = {}
         self._closing: list[Task] = []

@@ -92,6 +92,8 @@ def _filled(task: TaskPlan, fields: ClassFields) -> dict[str, Any]:
     for name, usual in (("grace_s", fields.grace), ("deadline_s", fields.deadline)):
         if usual is not None and getattr(task.policy, name) is None:
             found[name] = usual.total_seconds()
+    if task.policy.deadline_at is not None:
+        found.pop("deadline_s", None)
     if fields.retry is not None and "retry" not in task.said:
         found["retry"] = fields.retry
     return found

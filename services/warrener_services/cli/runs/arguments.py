@@ -5,11 +5,12 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from datetime import datetime
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from warrener.errors import InvalidWorkflow, Refused
+from warrener.rules.retries import read_duration
 from warrener.values.instants import in_utc
 from warrener.values.json_text import Json
 from warrener.workflows.fields.params import TEXTS
@@ -57,6 +58,25 @@ def read_moment(text: str) -> datetime:
     except ValueError as error:
         why = str(error)
     raise Refused(f"{text!r} is no moment: {why}; write it as in 2026-12-23T06:00Z")
+
+
+def read_start(at: str | None, delay: str | None, expires: str | None) -> dict[str, datetime | None]:
+    """Read when a run may begin, and when it expires: at a moment, or so long after that. Raises Refused."""
+    if at is not None and delay is not None:
+        raise Refused("give either --at or --in")
+    now = datetime.now(UTC)
+    not_before = read_moment(at) if at is not None else None if delay is None else _after(now, delay, "--in")
+    if expires is None:
+        return {"not_before": not_before}
+    ends_at = read_moment(expires) if "-" in expires else _after(not_before or now, expires, "--expires")
+    return {"not_before": not_before, "expires": ends_at}
+
+
+def _after(moment: datetime, duration: str, option: str) -> datetime:
+    try:
+        return moment + read_duration(duration)
+    except (ValueError, OverflowError) as error:
+        raise Refused(f"{option}: {error}") from None
 
 
 def read_params(definition: Definition, pairs: Sequence[str], file: Path | None) -> dict[str, Json]:

@@ -41,6 +41,12 @@ ParamsFile = Annotated[Path | None, typer.Option(dir_okay=False, help="A YAML fi
 OfOwner = Annotated[str | None, typer.Option(help="The owner of the run; default: your user's name.")]
 InProject = Annotated[str | None, typer.Option(help="The project of the run, for shares and dedicated workers.")]
 OfClass = Annotated[str | None, typer.Option("--class", help="The class of every task, such as urgent or batch.")]
+_Expires = Annotated[
+    str | None, typer.Option(metavar="WHEN", help="Cancel it if no task has started by a moment, or within a duration.")
+]
+_LogicalTime = Annotated[
+    str | None, typer.Option(metavar="MOMENT", help="`run.logical_time` of its templates, as 2026-12-23T06:00Z.")
+]
 WithPriority = Annotated[int | None, typer.Option(min=0, max=9, help="9 goes first; overrides that of every task.")]
 
 
@@ -64,10 +70,10 @@ def submit(
     task_class: OfClass = None,
     project: InProject = None,
     strict: Annotated[bool, typer.Option("--strict", help="Refuse it if no known worker could do a task.")] = False,
-    logical_time: Annotated[
-        str | None,
-        typer.Option(metavar="MOMENT", help="`run.logical_time` of its templates, as 2026-12-23T06:00Z."),
-    ] = None,
+    logical_time: _LogicalTime = None,
+    at: Annotated[str | None, typer.Option(metavar="MOMENT", help="Begin then, as 2026-12-23T06:00Z.")] = None,
+    delay: Annotated[str | None, typer.Option("--in", metavar="DURATION", help="Begin after this time, as 2h.")] = None,
+    expires: _Expires = None,
     tag: Annotated[list[str] | None, typer.Option(help="A word to find the run again by; may be repeated.")] = None,
     note: Annotated[str, typer.Option(help="A remark, which `warrener status` shows.")] = "",
     rescue: Annotated[
@@ -81,13 +87,13 @@ def submit(
     as_json: AsJson = False,
 ) -> None:
     """Submit a workflow; returns when the run is committed."""
-    from .arguments import read_definition, read_mapping, read_moment, read_params
+    from .arguments import read_definition, read_mapping, read_moment, read_params, read_start
 
     moment = None if logical_time is None else read_moment(logical_time)
     definition = read_definition(file)
     values = read_params(definition, param or [], params)
     more: dict[str, Any] = {"key": key, "priority": priority, "logical_time": moment, "tags": tag or (), "note": note}
-    more |= {"task_class": task_class, "project": project, "strict": strict}
+    more |= {"task_class": task_class, "project": project, "strict": strict, **read_start(at, delay, expires)}
     if rescue is not None:
         more["rescue"] = read_mapping(rescue, f"--rescue {rescue}", is_json=True)
     if rescue_to is not None and not watch:
@@ -131,6 +137,8 @@ def submit_definition(
         run = client.submit(definition.definition, values, **more)
         for warning in run.note.splitlines() if run.new else ():
             say_aside(f"warning: {warning}")
+        if definition.definition.get("schedule"):
+            say_aside("This is a single run. `warrener deploy` lets the schedule of the workflow fire.")
         if watch:
             code = watch_run(client, run.id, as_json=as_json)
             if code == NO_SUCCESS and rescue_to is not None:

@@ -29,7 +29,7 @@ def validate(
     as_json: AsJson = False,
 ) -> None:
     """Check a workflow without submitting it; names every problem with its line."""
-    from warrener_services.cli.screen import say, say_json
+    from warrener_services.cli.screen import say, say_aside, say_json
 
     if schema:
         import json
@@ -43,6 +43,7 @@ def validate(
     import gc
 
     from warrener.errors import InvalidWorkflow
+    from warrener.workflows.time.reading import rule_text, schedule_of
 
     from .arguments import read_definition
     from .described import wrong_names
@@ -55,6 +56,9 @@ def validate(
             raise
         say_json({"problems": error.problems})
         raise typer.Exit(2) from None
+    rule = rule_text(definition.definition)
+    for warning in schedule_of(rule).warnings if rule else ():
+        say_aside(f"warning: schedule: {warning}")
     tasks = definition.task_names
     required = [name for name, param in definition.params.items() if param.required]
     if as_json:

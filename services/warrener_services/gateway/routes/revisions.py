@@ -132,7 +132,8 @@ def _found(tx: Transaction, prefix: str, what: What) -> tuple[RunRow, str]:
         ways = "`warrener rerun --with FILE` lets it go on, `warrener submit --rescue` takes other parameters"
         raise Conflict(f"run {run.id} is over ({run.state}); {ways}")
     if run.state == RunState.ACCEPTED and run.blocked:
-        raise Conflict(f"run {run.id} waits for its key of `concurrency`; change it once it runs, or submit it anew")
+        awaited = "its time" if run.not_before else "its key of `concurrency`"
+        raise Conflict(f"run {run.id} waits for {awaited}; change it once it runs, or submit it anew")
     if run.state in (RunState.ACCEPTED, RunState.CANCELLING):
         raise Conflict(f"run {run.id} is {run.state}; wait until it runs or has ended")
     run = _revised_by_all(tx, run)

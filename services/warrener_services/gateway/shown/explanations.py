@@ -91,6 +91,9 @@ def why_run(
 
     `others`: the first runs with its key of `concurrency`.
     """
+    if run.not_before is not None:
+        behind = "; if that lasts, see `warrener doctor`" * (run.not_before < now)
+        return f"It waits for its time, {clock(run.not_before, now)}{behind}."
     if run.state == RunState.ACCEPTED:
         return _blocked(run, others) if run.blocked else _accepted(run, now)
     if run.reopens:
@@ -304,10 +307,8 @@ def _since_ready(task: TaskRow, now: datetime) -> str:
 
 
 def _grace(task: TaskRow, now: datetime) -> str:
-    grace_s = policy_of(task.policy).grace_s
-    if grace_s is None or task.ready_at is None or task.attempt:
-        return ""
-    return f" (it expires at {clock(task.ready_at + timedelta(seconds=grace_s), now)})"
+    has_grace = policy_of(task.policy).grace_s is not None and not task.attempt
+    return f" (it expires at {clock(task.due_at, now)})" if has_grace and task.due_at else ""
 
 
 # ── in flight ───────────────────────────────────────────────────────────────────────────────────────────────────
@@ -383,9 +384,8 @@ def _finished(task: TaskRow, now: datetime) -> str:
             cause = f", because {task.message}" if task.message else ""
             return f"It was never started{cause}; `warrener retry {task.run}` gives them another go."
         case State.EXPIRED:
-            return (
-                f"It expired{at}, as no worker could start it within its grace; `warrener retry {task.run}` retries it."
-            )
+            why = task.message or "no worker could start it within its grace"
+            return f"It expired{at}, as {why}; `warrener retry {task.run}` retries it."
         case State.CANCELLED:
             return f"It was cancelled{at}; `warrener retry {task.run}` gives it another go."
         case _:

@@ -22,6 +22,7 @@ from warrener.rules.limits import Use
 from warrener.rules.placing.amounts import need_of
 from warrener.store.intents import Wish
 from warrener.store.runs import DefinitionRow, Mark, RunRow, marks_of
+from warrener.store.schedules import FireRow
 from warrener.values.json_text import compact
 from warrener.values.problems import ENOUGH, sentences
 from warrener.workflows.definition import Definition
@@ -64,6 +65,8 @@ class Checked:
     choosy: Sequence[TaskPlan] = ()
     """Some different tasks of its first run that not every worker can do."""
     strict: bool = False
+    fires: Sequence[FireRow] = ()
+    """Those of runs that a person has triggered."""
 
 
 Refusal = tuple[type[InvalidWorkflow | UnreadableRequest], Sequence[str]]
@@ -90,7 +93,7 @@ def check(body: bytes, now: datetime, shards: int, project: str, files: AdminFil
     for n, one in enumerate(wanted):
         request = RunRequest.model_construct(  # with every field: it would take long to find a default
             key=one.key or new_token(_rng), params=one.params, priority=one.priority, logical_time=one.logical_time,
-            tags=one.tags, note=one.note, task_class=one.task_class,
+            tags=one.tags, note=one.note, task_class=one.task_class, not_before=one.not_before, expires=one.expires,
         )  # fmt: skip
         place = "" if asked.runs is None else f"runs[{n}]: "
         try:
@@ -119,6 +122,8 @@ def check(body: bytes, now: datetime, shards: int, project: str, files: AdminFil
 def _rescued(definition: Definition, planner: Planner, row: RunRow, asked: RunAsked, *, alone: bool) -> Rescued:
     """Plan a run with a rescue file. The runs of a submission share a definition, so it grows for a single one only."""
     assert asked.rescue is not None
+    if row.not_before is not None:
+        raise InvalidWorkflow(["not_before: a run with a rescue file begins at once; submit it when it is time"])
     if alone:
         return rescued(definition, asked.rescue, lambda grown: Planner(grown).plan(row, asked.params))
     plan = planner.plan(row, asked.params)

@@ -127,9 +127,9 @@ def _add(tx: Transaction, batch: Sequence[_PendingSubmission]) -> tuple[list[Sub
     ids = {row.id for row in new}
     marks = [mark for asked in batch for mark in asked.checked.marks if mark.run in ids]
     wishes = [wish for asked in batch for wish in asked.checked.wishes if wish.run in ids]
-    return answers, Changes(
-        definitions=[definitions[digest] for digest in sorted(definitions)], new_runs=new, marks=marks, wanted=wishes
-    )
+    fires = [fire for asked in batch for fire in asked.checked.fires if fire.run in ids]
+    kept = [definitions[digest] for digest in sorted(definitions)]
+    return answers, Changes(definitions=kept, new_runs=new, marks=marks, wanted=wishes, fires=fires)
 
 
 def _difference(there: RunRow, asked: RunRow) -> str:

@@ -11,6 +11,8 @@ from warrener.rules.alerts import Alert, AlertKind, episode_of
 from warrener.store import Store, Transaction
 from warrener.store.alerts import AlertRow, LateTask, OpenRun
 
+from .foresight import Foresight
+
 _PAGE = 500
 _BEGIN = datetime(1970, 1, 1, tzinfo=UTC)
 _ANEW_EVERY = timedelta(minutes=10)
@@ -41,6 +43,7 @@ class DelayWatch:
         self._late_anew_at: datetime | None = None
         self._open_after = (_BEGIN, "")
         self._told_after = 0
+        self._foresight = Foresight()
         self._stuck_at: datetime | None = None
         self._was_over: bool | None = None
         self._piled_at: datetime | None = None
@@ -48,6 +51,7 @@ class DelayWatch:
     async def look(self, now: datetime) -> Raised:
         """Return the alerts of now. Raises StoreUnavailable."""
         found = await self._late(now)
+        found += [(alert, now) for alert in await self._store.read(lambda tx: self._foresight.look(tx, now))]
         found += await self._waiting(now)
         if self._stuck_at is None or abs(now - self._stuck_at) >= _STUCK_EVERY:
             self._stuck_at = now

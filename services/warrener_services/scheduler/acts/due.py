@@ -79,20 +79,40 @@ def _unanswered(tick: Tick, row: TaskRow) -> None:
 
 
 def _ready(tick: Tick, row: TaskRow) -> None:
-    assert row.ready_at is not None
     if row.templated and (fault := fault_of_next(tick, row)) is not None:
         tick.move(row, Move.FAIL, cause=Cause.TEMPLATE, message=fault)
         return
     if (fault := astray(tick, row)) is not None:
         tick.move(row, Move.FAIL, cause=Cause.REFUSED, message=fault)
         return
-    grace_s = policy_of(row.policy).grace_s if row.attempt == 0 else None
-    ends_at = None if grace_s is None else _grace_from(tick, row, row.ready_at) + timedelta(seconds=grace_s)
-    if ends_at is not None and ends_at <= tick.now:
-        tick.move(row, Move.EXPIRE, message=f"no worker could start it within its grace of {grace_s:g} s")
+    _heed_grace(tick, row)
+
+
+def expire_overdue(tick: Tick) -> bool:
+    """Expire the tasks that became ready after their grace, before they are ordered; return whether there were any."""
+    overdue, tick.overdue = tick.overdue, {}
+    for row, need in overdue.values():
+        if row.state is State.READY:
+            _heed_grace(tick, row, need)
+    return bool(overdue)
+
+
+def _heed_grace(tick: Tick, row: TaskRow, need: str | None = None) -> None:
+    """Expire a task whose grace is over, unless an attempt of it has started; `need`: the task that came too late."""
+    assert row.ready_at is not None
+    ends_at = tick.runs.grace_ends_at(row, _grace_from(tick, row, row.ready_at))
+    is_over = ends_at is not None and ends_at <= tick.now
+    if is_over and not _has_started(tick, row):
+        why = "no worker could start it within" if need is None else f"{need} ended too late for"
+        tick.move(row, Move.EXPIRE, message=f"{why} its grace of {policy_of(row.policy).grace_s:g} s")
     else:
         tick.note(row)
-        row.due_at = ends_at
+        row.due_at = None if is_over else ends_at
+
+
+def _has_started(tick: Tick, row: TaskRow) -> bool:
+    attempts = (*tick.tx.tasks.attempts(row.ref), *tick.changes.attempts) if row.attempt else ()
+    return any(one.started_at or one.ended == Move.SUCCEED for one in attempts if (one.run, one.n) == row.ref)
 
 
 def _grace_from(tick: Tick, row: TaskRow, ready_at: datetime) -> datetime:

@@ -15,6 +15,7 @@ from warrener.errors import InvalidWorkflow
 from warrener.ids import RunId
 from warrener.rules.behind import all_behind, successors_of
 from warrener.rules.ordering import NEVER, level_of
+from warrener.rules.time.deadlines import next_wall_time
 from warrener.rules.upward_rank import upward_ranks
 from warrener.runs import RunState
 from warrener.states import State
@@ -143,6 +144,8 @@ def _expected_s(task: TaskPlan, means_s: Mapping[str, float]) -> float:
 def task_row(run: RunRow, task: TaskPlan, fanout: int, path_s: float, now: datetime, *, by: datetime) -> TaskRow:
     """Return a task as a row of the store. `fanout` counts its successors; `by` is the latest deadline it can have."""
     deadline_s = task.policy.deadline_s
+    if task.policy.deadline_at is not None:
+        by = min(by, next_wall_time(task.policy.deadline_at, run.counts_from or now))
     if task.policy.within != "path":  # all have one path, but that of a later run is a trifle longer with `lifo`
         path_s = UNKNOWN_S + (task.policy.within == "lifo") * run.accepted_at.timestamp() * 1e-11
     return TaskRow(
@@ -150,7 +153,7 @@ def task_row(run: RunRow, task: TaskPlan, fanout: int, path_s: float, now: datet
         workflow=run.workflow, section=task.text,
         templated=task.templated, policy=task.policy_text,
         priority=task.priority, weight=task.weight,
-        deadline_at=by if deadline_s is None else min(by, now + timedelta(seconds=deadline_s)),
+        deadline_at=by if deadline_s is None else min(by, (run.counts_from or now) + timedelta(seconds=deadline_s)),
         fanout=fanout, state=State.WAITING, unmet=len(task.needs) + task.policy.closes, level=level_of(task.priority),
         minus_path_s=-path_s, project=run.project, owner=run.owner,
     )  # fmt: skip

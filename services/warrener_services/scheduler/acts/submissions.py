@@ -24,13 +24,14 @@ from warrener.rules.ordering import NEVER
 from warrener.runs import RunMove, RunState
 from warrener.store.limits import bounds_in
 from warrener.store.runs import RunRow, marks_of
+from warrener.values.zones import stamp
 from warrener.workflows.definition import Definition
 from warrener.workflows.planning import Plan
 from warrener.workflows.scheduling_file.door import rejection
 from warrener.workflows.submission import Planner, facts_of
 from warrener.workflows.templates.cost import READ_AT_ONCE_S, reading_s
 from warrener.workflows.templates.filters import Effort
-from warrener_services.scheduler.acts.placing.concurrency import is_admitted
+from warrener_services.scheduler.acts.placing.concurrency import drop, is_admitted
 from warrener_services.scheduler.acts.portions import read_bounds
 from warrener_services.scheduler.book.growths import PlanPart, RefusedPlan
 from warrener_services.scheduler.tick.alerts import run_refused
@@ -104,6 +105,25 @@ def _unknown_limits(tick: Tick, definition: Definition) -> list[str]:
     return unfit(uses, bounds_in(tick.tx.limits))
 
 
+def take_in(tick: Tick, run: RunRow, text: str) -> None:
+    """Accept a run that this scheduler has made of a definition of the store."""
+    tick.runs.add(run)
+    tick.planning += _A_CHARACTER * len(text)
+    if _begins_here(tick, run):
+        take_up(tick, run, text)
+
+
+def _begins_here(tick: Tick, run: RunRow) -> bool:
+    """Tell whether this tick expands a new run; if not, its owner takes it up from the store."""
+    if not tick.book.owns(run.shard):
+        tick.out.wake(run.shard)
+    elif tick.full or run.concurrency is not None or run.not_before or run.expires_at:
+        tick.book.look_at = tick.now
+    else:
+        return True
+    return False
+
+
 def _turned_away(tick: Tick, run: RunRow) -> str | None:
     """Return why a new run is not let in: for its `concurrency`, or for its owner's quota."""
     if run.when_full == "reject":
@@ -132,14 +152,8 @@ def _accept(tick: Tick, message: Submit, planner: Planner, request: RunRequest, 
     tick.runs.add(run)
     if request.tags or request.note:
         tick.changes.marks += marks_of(run.id, request.tags, request.note)
-    if not tick.book.owns(run.shard):
-        tick.out.wake(run.shard)
-    elif tick.full or run.concurrency is not None:
-        tick.book.look_at = tick.now  # the run is taken up from the store, like one that a gateway accepted
-    elif is_large(plan):
-        tick.runs.grow(run)
-    else:
-        expand(tick, run, plan)
+    if _begins_here(tick, run):
+        _begin(tick, run, plan)
     return Acceptance(key=request.key, run=run.id, state=run.state)
 
 
@@ -148,6 +162,9 @@ def take_up(tick: Tick, loaded: RunRow, text: str | None) -> None:
     run = tick.runs.fresh(loaded)
     if run.state != RunState.ACCEPTED or run.id in tick.book.growths:
         return  # the run was cancelled in this very tick, or its parts are on their way
+    if run.expires_at is not None and run.expires_at <= tick.now and not run.tasks:
+        drop(tick, run, expiry(run.expires_at))
+        return
     if not is_admitted(tick, run):
         return
     run = tick.runs.fresh(run)
@@ -164,10 +181,19 @@ def take_up(tick: Tick, loaded: RunRow, text: str | None) -> None:
         return
     finally:
         tick.planning += work.done
+    _begin(tick, run, plan)
+
+
+def _begin(tick: Tick, run: RunRow, plan: Plan) -> None:
     if is_large(plan):
         tick.runs.grow(run)
     else:
         expand(tick, run, plan)
+
+
+def expiry(moment: datetime) -> str:
+    """Return the reason of a run that is cancelled by its `expires`."""
+    return f"expired: none of its tasks had started by {stamp(moment)}"
 
 
 def _refuse(tick: Tick, run: RunRow, reason: str) -> None:

@@ -93,5 +93,5 @@ def _alert(name: Hashable, fault: str) -> Alert:
     return Alert(
         AlertKind.ROW_ASIDE, named, f"A scheduler cannot work with the row of {named} in the database: {fault}",
         cause="A person wrote to the database by hand, or the database was damaged.",
-        look=f"warrener status {named.partition('/')[0]}",
+        look="warrener schedules" if named.startswith("schedule/") else f"warrener status {named.partition('/')[0]}",
     )  # fmt: skip

@@ -8,7 +8,7 @@ can go on.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
@@ -23,6 +23,7 @@ from warrener.settings.scheduler import SchedulerSettings
 from warrener.store import Store, Transaction
 from warrener.store.configuration import values_of
 from warrener.store.past import PastRow
+from warrener.store.schedules import FOLDED_AFTER
 from warrener_services.scheduler.book.book import DEFINED_FOR
 
 log = structlog.get_logger(__name__)
@@ -32,6 +33,7 @@ _EVERY_S = 60.0
 _REST = 4
 _REST_AT_LEAST_S = 0.05
 _FIRST_SHARD = 0
+_FOLDING_STEPS = 200
 _DEFINITIONS_EVERY_S = 3600.0
 _POLICY = frozenset({"keep_runs", "old_runs", "keep_evidence", "keep_archive"})
 
@@ -89,9 +91,11 @@ class OldRuns:
         now, gone = self._clock.now(), 0
         before = now - self._keeping.evidence
         await self._store.transact(lambda tx: tx.past.forget(before, STEP_ROWS))
+        if _FIRST_SHARD in epochs:
+            await self._fold_fires(epochs[_FIRST_SHARD], now - FOLDED_AFTER)
         if self._keeping.runs is not None:
             for shard, epoch in epochs.items():
-                while number := await self._paced_step(shard, epoch, now - self._keeping.runs):
+                while number := await _paced(self._step(shard, epoch, now - self._keeping.runs)):
                     gone += number
                     if await self._policy() != self._keeping:  # somebody may be correcting a mistake
                         log.info("a purge stopped: its policy has changed", rows=gone)
@@ -104,6 +108,17 @@ class OldRuns:
         if gone:
             log.info("finished runs left the store", rows=gone, archived=self._keeping.archive is not None)
         return gone
+
+    async def _fold_fires(self, epoch: int, before: datetime) -> None:
+        """Fold old fires into counts by the day; one scheduler does it for all."""
+
+        def fold(tx: Transaction) -> int:
+            tx.shards.fence({_FIRST_SHARD: epoch})
+            return tx.fires.fold(before.replace(hour=0, minute=0, second=0, microsecond=0), STEP_ROWS)
+
+        for _ in range(_FOLDING_STEPS):
+            if not await _paced(self._store.transact(fold)):
+                return
 
     async def _policy(self) -> Keeping:
         return self._told(values_of(await self._store.read(lambda tx: tx.configuration.all())))
@@ -128,14 +143,6 @@ class OldRuns:
         unused = await self._store.read(lambda tx: tx.past.unused_definitions(STEP_ROWS))
         return await self._store.transact(lambda tx: tx.past.drop_definitions(unused)) if unused else 0
 
-    async def _paced_step(self, shard: int, epoch: int, before: datetime) -> int:
-        loop = asyncio.get_running_loop()
-        begun_s = loop.time()
-        number = await self._step(shard, epoch, before)
-        if number:
-            await asyncio.sleep(max(_REST_AT_LEAST_S, _REST * (loop.time() - begun_s)))
-        return number
-
     async def _step(self, shard: int, epoch: int, before: datetime) -> int:
         rows = await self._store.read(lambda tx: tx.past.find(shard, before, STEP_ROWS))
         if rows:
@@ -143,6 +150,14 @@ class OldRuns:
                 await asyncio.to_thread(self._keeping.archive.append, rows)
             await self._store.transact(lambda tx: _drop(tx, {shard: epoch}, rows, before))
         return len(rows)
+
+
+async def _paced(step: Awaitable[int]) -> int:
+    loop = asyncio.get_running_loop()
+    begun_s = loop.time()
+    if number := await step:
+        await asyncio.sleep(max(_REST_AT_LEAST_S, _REST * (loop.time() - begun_s)))
+    return number
 
 
 def _drop(tx: Transaction, epochs: Mapping[int, int], rows: Sequence[PastRow], before: datetime) -> None:

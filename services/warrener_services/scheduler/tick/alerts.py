@@ -80,7 +80,7 @@ def _failed(kind: AlertKind, row: TaskRow, run: RunRow) -> Alert:
     tried = f" after {row.tries} tries" if row.tries > 1 else ""
     how = "expired" if kind is AlertKind.GRACE_MISSED else f"failed{tried}"
     if kind is AlertKind.GRACE_MISSED:
-        cause = "All workers were busy or away for the whole of its grace."
+        cause = "All workers were busy or away for the whole of its grace, or the tasks before it took that long."
     else:
         cause = _CAUSES.get(row.cause or "", "")
     return _of(

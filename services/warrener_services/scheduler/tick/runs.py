@@ -14,13 +14,14 @@ from warrener.store.intents import Intent
 from warrener.store.runs import DefinitionRow, RunRow
 from warrener.store.tasks import TaskRow
 from warrener.workflows.definition import Definition
-from warrener.workflows.fields.policy import is_said
+from warrener.workflows.fields.policy import is_said, policy_of
 from warrener.workflows.submission import definition_row
 from warrener_services.scheduler.book.book import DEFINED_FOR, MAX_DEFINED, Book
 from warrener_services.scheduler.book.growths import Growth
 
 from .outgoing import Outgoing
 
+_ANEW = (RunMove.REOPEN, RunMove.REPLAN)
 _TOLD = FINAL | {RunState.RUNNING}
 """The states of a run that cause an event."""
 
@@ -90,6 +91,18 @@ class TickRuns:
         unknown = runs - found.keys()
         return {**found, **self._tx.runs.load(unknown)} if unknown else found
 
+    def grace_ends_at(self, row: TaskRow, ready_at: datetime) -> datetime | None:
+        """Return when the grace of a task ends; None without one, and after a try."""
+        policy = policy_of(row.policy)
+        if policy.grace_s is None or row.tries:
+            return None
+        begins_at = ready_at
+        if policy.grace_from != "ready":
+            run = self.named({row.run})[row.run]
+            begins_at = run.counts_from or run.accepted_at
+            begins_at = max(begins_at, run.accepted_at) if policy.grace_from == "run" else begins_at
+        return begins_at + timedelta(seconds=policy.grace_s)
+
     # ── making and changing them ─────────────────────────────────────────────────────────────────────────────
 
     def definition(self, digest: str) -> str | None:
@@ -131,8 +144,10 @@ class TickRuns:
         run.state = move_run(run.state, what)
         run.finished_at = self._now if run.state in FINAL else None
         self.touch(run)
+        if what in _ANEW:
+            run.counts_from = self._now
         if run.state in FINAL:
-            run.paused_at = None
+            run.paused_at = run.not_before = run.expires_at = None
             self._book.paused.discard(run.id)
             self._book.sites.pop(run.id, None)
             self._book.throttles.pop(run.id, None)

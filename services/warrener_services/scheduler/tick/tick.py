@@ -98,6 +98,7 @@ class Tick:
         self._changed: dict[TaskRef, TaskChange] = {}
         self._answered_for: set[int] = set()
         self.files = TickFiles(book, tx)
+        self.overdue: dict[TaskRef, tuple[TaskRow, str | None]] = {}  # ready after their grace, with the last need
         self.lifted: dict[TaskRef, int] = {}
         """The priorities of the orders that the floor has chosen: those of the tasks that they go before."""
 
@@ -173,11 +174,13 @@ class Tick:
         ready_at = row.ready_at if what is Move.PLACE_ANEW and row.ready_at else self.now
         level = aged_level(row.priority, self.now - ready_at)
         self.move(
-            row, what, ready_at=ready_at, level=level, due_at=self._ready_due(row, ready_at),
+            row, what, ready_at=ready_at, level=level, due_at=self.runs.grace_ends_at(row, ready_at),
             worker=None, boot=None, ordered_at=None, started_at=None, profile=first_profile(self.book, row),
         )  # fmt: skip
         if row.run in self.book.paused:
             self.move(row, Move.HOLD, due_at=None)
+        elif row.due_at is not None and row.due_at < self.now:
+            self.overdue[row.ref] = row, None
 
     def amend(self, row: TaskRow, **fields: Any) -> None:
         """Set fields by which the book counts or orders a task, whose state stays."""
@@ -225,11 +228,6 @@ class Tick:
                 cause, message, exit_code,
             )
         )  # fmt: skip
-
-    def _ready_due(self, row: TaskRow, ready_at: datetime) -> datetime | None:
-        """Return when the grace of a ready task ends, if it has one that counts."""
-        grace_s = policy_of(row.policy).grace_s if row.attempt == 0 else None
-        return None if grace_s is None else ready_at + timedelta(seconds=grace_s)
 
     @property
     def has_changes(self) -> bool:

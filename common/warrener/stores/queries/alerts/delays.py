@@ -9,8 +9,8 @@ from typing import Any
 from sqlalchemy import Connection, func, select
 
 from warrener.runs import site_name
-from warrener.store.alerts import LateTask, OpenRun
-from warrener.stores.tables import HAS_DEADLINE, IS_READY, runs, tasks
+from warrener.store.alerts import LateTask, OpenRun, UnfinishedTask
+from warrener.stores.tables import HAS_DEADLINE, IS_READY, needs, runs, tasks
 
 _MOST_TASKS = 20_000
 _RUN = (
@@ -43,8 +43,21 @@ class SqlDelays:
         rows = self._connection.execute(query.order_by(first.deadline_at, first.run, first.n))
         return [LateTask(*row) for row in rows]
 
+    def unfinished(self, run: str) -> dict[int, UnfinishedTask]:
+        query = select(tasks.c.n, tasks.c.name, tasks.c.policy, tasks.c.deadline_at, tasks.c.started_at)
+        rows = self._connection.execute(
+            query.where(tasks.c.run == run, tasks.c.finished_at.is_(None), tasks.c.parent.is_(None))
+        )
+        found = {row.n: UnfinishedTask(row.name, row.policy, row.deadline_at, row.started_at, []) for row in rows}
+        edges = select(needs.c.n, needs.c.upstream).where(needs.c.run == run, needs.c.condition.is_(None))
+        for n, upstream in self._connection.execute(edges.limit(_MOST_TASKS)):
+            if n in found and upstream in found:
+                found[n].needs.append(upstream)
+        return found
+
     def open_runs(self, after: tuple[datetime, str], before: datetime, limit: int) -> Sequence[OpenRun]:
         query = select(*_RUN).where(runs.c.finished_at.is_(None), runs.c.accepted_at <= before)
+        query = query.where(runs.c.counts_from.is_(None) | (runs.c.counts_from <= before))
         moment, run = after
         query = query.where(runs.c.accepted_at >= moment, (runs.c.accepted_at > moment) | (runs.c.id > run))
         page: list[Any] = []

@@ -28,8 +28,8 @@ PROPERTIES = "job.properties"
 SUSPENDED = "oozie.suspend.on.nodes"
 
 _LATER = {
-    "coordinator-app": "a coordinator starts workflows by time and data, and this version has no schedules yet",
-    "bundle-app": "a bundle is a set of coordinators, and this version has no schedules yet",
+    "coordinator-app": "a coordinator starts workflows by time and data, and is not imported yet",
+    "bundle-app": "a bundle is a set of coordinators, and is not imported yet",
 }
 _ASKED = re.compile(r"wf:actionData\(\s*(?:['\"]|&apos;|&quot;)([\w.-]+)")
 _MOST_STEPS = 8

@@ -159,6 +159,8 @@ def take_in(tick: Tick, need: TaskRow, condition: str | None, row: TaskRow) -> N
     if fate is Fate.RUN:
         row.unmet, row.cause, row.message = 0, None, None
         stand_in_line(tick, row)
+        if row.ref in tick.overdue:
+            tick.overdue[row.ref] = row, need.name
     elif fate is not None:
         tick.move(row, Move.SKIP if fate is Fate.SKIP else Move.UPSTREAM_FAIL)
 

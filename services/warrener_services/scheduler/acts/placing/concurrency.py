@@ -45,7 +45,7 @@ def _runs(tick: Tick, key: str) -> list[RunRow]:
     """Return the first unfinished runs of a key as this tick leaves them, the oldest first."""
     stored = tick.tx.runs.concurrent(key, _AT_ONCE + len(tick.runs.ended))
     known = {run.id: run for run in (*map(tick.runs.fresh, stored), *tick.runs.changed.values())}
-    runs = (run for run in known.values() if run.concurrency == key and run.state not in FINAL)
+    runs = (run for run in known.values() if run.concurrency == key and run.state not in FINAL and not run.not_before)
     return sorted(runs, key=attrgetter("accepted_at", "id"))
 
 
@@ -62,7 +62,7 @@ def _admit(tick: Tick, key: str) -> None:
             going.append(run)
             tick.book.look_by(tick.now)
         elif is_new and run.when_full == "reject":  # it came in at the same moment as another
-            _drop(tick, run, f"rejected: {fullness(run, going)}")
+            drop(tick, run, f"rejected: {fullness(run, going)}")
         else:
             if is_new and run.when_full != "queue":
                 waiting = _supersede(tick, run, going, waiting)
@@ -78,13 +78,14 @@ def _supersede(tick: Tick, run: RunRow, going: Sequence[RunRow], waiting: Sequen
         replaced = [*(one for one in going if one.owner == run.owner), *replaced][: max(0, too_many)]
     for one in replaced:
         if one.blocked:
-            _drop(tick, one, reason)
+            drop(tick, one, reason)
         elif one.state != RunState.CANCELLING and all(wish[:2] != (one.id, "cancel") for wish in tick.changes.wanted):
             tick.changes.wanted.append(Wish(one.id, "cancel", tick.now, reason))
             tick.book.look_by(tick.now)
     return [one for one in waiting if one.state not in FINAL]
 
 
-def _drop(tick: Tick, run: RunRow, reason: str) -> None:
+def drop(tick: Tick, run: RunRow, reason: str) -> None:
+    """Cancel a run that has no tasks."""
     tick.runs.move(run, RunMove.CONFIRM_CANCEL)
     tick.changes.interventions.append(Intervention(run.id, "cancel", tick.now, reason=reason))

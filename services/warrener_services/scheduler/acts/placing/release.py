@@ -227,7 +227,7 @@ class _Release:
     def _credit_for(self, row: TaskRow, seconds: float | None) -> int:
         """Return the credit for a task. One with a grace can expire in its line, but not in a queue."""
         credit = self._allowance.credit
-        if row.attempt == 0 and policy_of(row.policy).grace_s is not None:
+        if row.due_at is not None and policy_of(row.policy).grace_s is not None:
             return credit.free
         return credit.long if seconds is not None and seconds >= _LONG_S else credit.whole
 

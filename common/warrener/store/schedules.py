@@ -1,0 +1,218 @@
+"""Deployed workflows, their schedules, and the ledger of their fires.
+
+Gateways write the wishes of people, and the owner of a schedule's shard writes its progress; no column has two writers.
+A program that changes something of a schedule adds a stir in the same transaction. The owner reads stirs before
+anything else, and removes only those that it has read, so that no change goes unseen.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from enum import StrEnum
+from typing import Literal, NamedTuple, Protocol
+from zoneinfo import ZoneInfo
+
+from warrener.ids import RunId, RunKey, shard_for
+from warrener.values.zones import SECOND, TZ_VERSION
+
+FOLDED_AFTER = timedelta(days=90)
+CLOCK = ""
+"""The origin of a schedule's own fires. Those of a backfill have its id."""
+HAND = "hand:"
+"""The beginning of the origin of a fire that a person has triggered; the id of its run follows."""
+
+BackfillWish = Literal["running", "paused", "cancelled"]
+
+
+def schedule_name(project: str, workflow: str) -> str:
+    """Return the name by which the store knows a deployed workflow."""
+    return f"{project}/{workflow}"
+
+
+def home_shard(schedule: str, shards: int) -> int:
+    """Return the shard of a schedule."""
+    return shard_for(RunKey("", schedule), shards)
+
+
+class DeployedRow(NamedTuple):
+    """A version of a deployed workflow, counted from 1. It never changes; one without a digest removes the workflow.
+
+    `rule`: its schedule as JSON, if it has one. `since`: when its logical times were last changed.
+    """
+
+    schedule: str
+    version: int
+    digest: str | None
+    rule: str | None
+    since: datetime
+    owner: str
+    by: str
+    at: datetime
+
+    @property
+    def project(self) -> str:
+        return self.schedule.partition("/")[0]
+
+    @property
+    def workflow(self) -> str:
+        return self.schedule.partition("/")[2]
+
+
+@dataclass(slots=True)
+class ScheduleRow:
+    """A deployed workflow in its newest version, and how far its schedule is."""
+
+    deployed: DeployedRow
+    name: str
+    shard: int
+    cursor: datetime
+    """Every logical time up to this moment has its fire. It never goes back."""
+    next_at: datetime | None = None
+    due_at: datetime | None = None
+    """When the owner has to look again."""
+    waiting: int = 0
+    filled_to: datetime | None = None
+    """The latest logical time that a backfill has run."""
+    is_troubled: bool = False
+    paused_at: datetime | None = None
+    paused_for: str = ""
+
+
+class FireState(StrEnum):
+    """The state of a fire. Only one that is `waiting` changes."""
+
+    WAITING = "waiting"
+    STARTED = "started"
+    SKIPPED = "skipped"
+
+
+class FireRow(NamedTuple):
+    """The decision on one logical time. `offset_s` is that of the schedule's zone, by the tz database `tz`."""
+
+    schedule: str
+    logical_time: datetime
+    origin: str
+    offset_s: int
+    tz: str
+    version: int
+    at: datetime
+    state: str = FireState.WAITING
+    reason: str | None = None
+    detail: str | None = None
+    run: RunId | None = None
+
+
+def new_fire(deployed: DeployedRow, logical: datetime, origin: str, zone: ZoneInfo, now: datetime) -> FireRow:
+    """Make a fire that waits."""
+    offset = logical.astimezone(zone).utcoffset() or timedelta()
+    return FireRow(deployed.schedule, logical, origin, offset // SECOND, TZ_VERSION, deployed.version, now)
+
+
+class FoldedDay(NamedTuple):
+    """The old fires of a day in UTC, counted."""
+
+    day: datetime
+    started: int
+    skipped: int
+
+
+@dataclass(slots=True)
+class BackfillRow:
+    """Runs for the logical times from `begins_at` on and before `ends_at`, by one version of a workflow."""
+
+    deployed: DeployedRow
+    id: str
+    begins_at: datetime
+    ends_at: datetime
+    parallel: int
+    newest_first: bool
+    again: bool
+    task_class: str
+    total: int
+    by: str
+    at: datetime
+    cursor: datetime
+    wish: BackfillWish = "running"
+    started: int = 0
+    existing: int = 0
+    refused: int = 0
+    finished_at: datetime | None = None
+
+
+class Schedules(Protocol):
+    """Deployed workflows and their backfills."""
+
+    def stirs(self, shards: Collection[int], limit: int) -> Mapping[int, str]:
+        """Return the schedules of the oldest stirs, by the ids of the stirs."""
+        ...
+
+    def due(self, shards: Collection[int], by: datetime, limit: int) -> Mapping[str, datetime]:
+        """Return when schedules are due, up to a moment; the earliest first."""
+        ...
+
+    def load(self, names: Collection[str]) -> dict[str, ScheduleRow]: ...
+    def of_project(self, project: str, after: str, limit: int) -> Sequence[ScheduleRow]:
+        """Return the deployed workflows behind the name of one, without those that were removed."""
+        ...
+
+    def versions(self, name: str, limit: int) -> Sequence[DeployedRow]:
+        """Return the newest versions."""
+        ...
+
+    def lock(self, name: str) -> None:
+        """Let other transactions that change this schedule wait until the commit."""
+        ...
+
+    def deploy(self, version: DeployedRow, shard: int) -> None:
+        """Let a version hold; raises StoreRefused if there is one of this number."""
+        ...
+
+    def pause(self, name: str, at: datetime | None, why: str) -> None:
+        """Pause a schedule; without a moment, resume it."""
+        ...
+
+    def going(self, names: Collection[str]) -> Mapping[tuple[str, str], Sequence[RunId]]:
+        """Return unfinished runs by schedule and origin; those of a person count as the clock's."""
+        ...
+
+    def open_backfills(self, names: Collection[str]) -> Sequence[BackfillRow]:
+        """Return the unfinished backfills of schedules, the oldest first."""
+        ...
+
+    def backfills(self, name: str, limit: int) -> Sequence[BackfillRow]:
+        """Return backfills of a schedule: the unfinished ones, and then the newest."""
+        ...
+
+    def backfill(self, backfill: str) -> BackfillRow | None: ...
+    def add_backfill(self, row: BackfillRow) -> None: ...
+    def steer_backfill(self, backfill: str, wish: BackfillWish) -> None: ...
+
+
+class Fires(Protocol):
+    """The ledger."""
+
+    def waiting(self, schedule: str, limit: int) -> Sequence[FireRow]:
+        """Return the first fires that wait."""
+        ...
+
+    def history(self, schedule: str, before: datetime, limit: int) -> Sequence[FireRow]:
+        """Return the fires of the latest logical times before a moment: `limit`, and the others of the last time."""
+        ...
+
+    def with_runs(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
+        """Return those of some logical times for which the clock or a backfill has started a run, however long ago."""
+        ...
+
+    def ends(self, backfill: BackfillRow) -> Mapping[str, int]:
+        """Count the runs of a backfill by their states, as far as the store still has them."""
+        ...
+
+    def folded(self, schedule: str, before: datetime, limit: int) -> Sequence[FoldedDay]:
+        """Return the latest folded days before a moment."""
+        ...
+
+    def fold(self, before: datetime, limit: int) -> int:
+        """Fold fires that were decided before a moment into their days; return how many. One program at a time."""
+        ...

@@ -1,0 +1,1 @@
+"""Queries over schedules and their fires."""

@@ -1,0 +1,107 @@
+"""The ledger of fires, and the days that its old rows are folded into."""
+
+from __future__ import annotations
+
+import zlib
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from typing import Any
+
+from sqlalchemy import BigInteger, Connection, Select, bindparam, delete, func, insert, select
+
+from warrener.store.schedules import HAND, BackfillRow, FireRow, FireState, FoldedDay
+from warrener.stores.rows import Rows
+from warrener.stores.tables import IS_WAITING, fires, folded_fires, runs, to_microseconds
+from warrener.values.zones import DAY, SECOND
+
+_BYTES_A_DAY = DAY // SECOND // 8
+_KEY = ("schedule", "logical_time", "origin")
+_WAITING = (
+    select(fires)
+    .where(fires.c.schedule == bindparam("name"), IS_WAITING)
+    .order_by(fires.c.logical_time)
+    .limit(bindparam("limit"))
+)
+
+
+class SqlFires:
+    """Queries over `fires` and `folded_fires`."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+
+    def waiting(self, schedule: str, limit: int) -> Sequence[FireRow]:
+        return self._fires(_WAITING, name=schedule, limit=limit)
+
+    def history(self, schedule: str, before: datetime, limit: int) -> Sequence[FireRow]:
+        query = select(fires).where(fires.c.schedule == schedule, fires.c.logical_time < before)
+        query = query.order_by(fires.c.logical_time.desc(), fires.c.at.desc())
+        page = self._fires(query.limit(limit))
+        return page if len(page) < limit else self._fires(query.where(fires.c.logical_time >= page[-1].logical_time))
+
+    def with_runs(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
+        given = Rows(self._connection.dialect.name, {"moment": BigInteger()})
+        moments = select(given.table.c.moment)
+        ours = fires.c.schedule == schedule, fires.c.run.is_not(None), ~fires.c.origin.startswith(HAND)
+        query = select(fires.c.logical_time).where(*ours, fires.c.logical_time.in_(moments))
+        found = set(self._connection.scalars(query, given.bind((to_microseconds(one),) for one in times)))
+        # The days come second: a fire that is folded meanwhile is seen twice, rather than never.
+        by_day = defaultdict(list)
+        for one in times:
+            by_day[_day_of(one)].append(one)
+        days = select(folded_fires).where(folded_fires.c.schedule == schedule, folded_fires.c.day.in_(moments))
+        for row in self._connection.execute(days, given.bind((to_microseconds(day),) for day in by_day)):
+            seconds = _unpacked(row.seconds)
+            found.update(one for one in by_day[row.day] if seconds & _bit_of(one))
+        return found
+
+    def ends(self, backfill: BackfillRow) -> Mapping[str, int]:
+        query = select(runs.c.state, func.count()).select_from(fires.join(runs, runs.c.id == fires.c.run))
+        ours = fires.c.schedule == backfill.deployed.schedule, fires.c.origin == backfill.id
+        query = query.where(*ours, fires.c.logical_time.between(backfill.begins_at, backfill.ends_at))
+        return {row[0]: row[1] for row in self._connection.execute(query.group_by(runs.c.state))}
+
+    def folded(self, schedule: str, before: datetime, limit: int) -> Sequence[FoldedDay]:
+        query = select(*(folded_fires.c[name] for name in FoldedDay._fields)).order_by(folded_fires.c.day.desc())
+        query = query.where(folded_fires.c.schedule == schedule, folded_fires.c.day < before).limit(limit)
+        return [FoldedDay(*row) for row in self._connection.execute(query)]
+
+    def fold(self, before: datetime, limit: int) -> int:
+        is_old = (fires.c.at < before) & (fires.c.state != FireState.WAITING)
+        folded = 0
+        for oldest in self._fires(select(fires).where(is_old).order_by(fires.c.at).limit(limit // 10 + 1)):
+            day = _day_of(oldest.logical_time)
+            its = fires.c.schedule == oldest.schedule, fires.c.logical_time.between(day, day + DAY - DAY.resolution)
+            if folded < limit and (rows := self._fires(select(fires).where(*its, is_old).limit(limit))):
+                self._fold_into(oldest.schedule, day, rows)
+                folded += len(rows)
+        return folded
+
+    def _fold_into(self, schedule: str, day: datetime, rows: Sequence[FireRow]) -> None:
+        taken = delete(folded_fires).where(folded_fires.c.schedule == schedule, folded_fires.c.day == day)
+        old = self._connection.execute(taken.returning(folded_fires)).one_or_none()
+        started, skipped, seconds = (0, 0, 0) if old is None else (old.started, old.skipped, _unpacked(old.seconds))
+        for row in rows:
+            started, skipped = started + (row.run is not None), skipped + (row.run is None)
+            if row.run is not None and not row.origin.startswith(HAND):
+                seconds |= _bit_of(row.logical_time)
+        packed = zlib.compress(seconds.to_bytes(_BYTES_A_DAY))
+        self._connection.execute(insert(folded_fires).values((schedule, day, started, skipped, packed)))
+        gone = delete(fires).where(*(fires.c[name] == bindparam(name) for name in _KEY))
+        self._connection.execute(gone, [dict(zip(_KEY, row, strict=False)) for row in rows])
+
+    def _fires(self, query: Select[Any], **given: Any) -> list[FireRow]:
+        return [FireRow(*row) for row in self._connection.execute(query, given)]
+
+
+def _day_of(moment: datetime) -> datetime:
+    return moment.replace(hour=0, minute=0, second=0, microsecond=0)
+
+
+def _bit_of(moment: datetime) -> int:
+    return 1 << (moment - _day_of(moment)) // SECOND
+
+
+def _unpacked(seconds: bytes) -> int:
+    return int.from_bytes(zlib.decompress(seconds))

@@ -1,0 +1,55 @@
+"""The parameters of a fire. Their templates know `logical`, `previous` and `next`, as wall times with an offset."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from datetime import datetime
+
+from warrener.errors import InvalidWorkflow
+from warrener.rules.time.days import Direction
+from warrener.rules.time.schedule import Schedule
+from warrener.values.json_text import Json
+from warrener.values.problems import Path, Problem, not_json, sentences
+from warrener.workflows.fields.params import Param, param_problems
+from warrener.workflows.templates.filters import Budget, Effort, TemplateProblem
+from warrener.workflows.templates.grammar import OPEN
+from warrener.workflows.templates.templates import References, compile_template, render, texts
+
+_PLACE: Path = ("schedule", "params")
+_NAMES = ("logical", "previous", "next")
+_KNOWN = References(names=frozenset(_NAMES))
+_MOST_CHARACTERS = 128 * 1024
+
+
+def params_at(schedule: Schedule, logical: datetime, work: Effort) -> dict[str, Json]:
+    """Return the parameters for a logical time; raises InvalidWorkflow."""
+    if not schedule.params:
+        return {}
+    endless = schedule.timetable.within()
+    moments = logical, endless.seek(logical, Direction.EARLIER), endless.seek(logical)
+    known = {name: one and one.astimezone(schedule.zone).isoformat() for name, one in zip(_NAMES, moments, strict=True)}
+    problems: list[Problem] = []
+    params: dict[str, Json] = render(schedule.params, known, Budget(_MOST_CHARACTERS, work), _PLACE, problems)
+    if problems := problems or list(not_json(params, _PLACE)):
+        raise InvalidWorkflow(sentences(problems))
+    return params
+
+
+def unfit_params(schedule: Schedule, specs: Mapping[str, Param]) -> Iterator[Problem]:
+    """Yield the problems that the parameters would have at every fire."""
+    for name, spec in specs.items():
+        if spec.required and name not in schedule.params:
+            yield Problem(_PLACE, f"the parameter {name} is required; give it here, as {name}: VALUE")
+    for name, value in schedule.params.items():
+        place = (*_PLACE, name)
+        templates = [(path, text) for path, text in texts(value, place) if OPEN in text]
+        if name not in specs:
+            yield Problem(place, "the workflow has no such parameter", name, specs)
+        elif not templates:
+            yield from param_problems(specs[name], value, place)
+        for path, text in templates:
+            try:
+                if compile_template(text).asks | _KNOWN != _KNOWN:
+                    yield Problem(path, "the templates of a schedule know only logical, previous and next")
+            except TemplateProblem as problem:
+                yield Problem(path, str(problem))

@@ -1,0 +1,1 @@
+"""The commands for workflows that the clock starts."""

@@ -1,0 +1,114 @@
+"""`warrener deploy` and `warrener undeploy`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from warrener.errors import InvalidWorkflow
+from warrener_services.cli.options import AsJson
+
+from .options import ItsProject, TheWorkflow
+
+if TYPE_CHECKING:
+    from warrener.client.views.schedules import Deployed
+    from warrener.workflows.definition import Definition
+
+_EPILOG = r"""
+[bold]A workflow with a schedule, nightly.yaml[/bold]
+  workflow: nightly
+  schedule: {cron: "30 2 * * *", zone: Europe/Berlin}
+  tasks:
+    greet:
+      job: {argv: \[echo, "{{ run.logical_time }}"]}
+
+[bold]Examples[/bold]
+  warrener deploy nightly.yaml --dry-run
+  warrener deploy workflows/*.yaml
+
+All files are checked before the first is deployed. Runs keep the version that they began with.
+"""
+
+
+def register(app: typer.Typer) -> None:
+    """Add the commands."""
+    app.command(epilog=_EPILOG, rich_help_panel="Schedules")(deploy)
+    app.command(rich_help_panel="Schedules")(undeploy)
+
+
+def deploy(
+    files: Annotated[list[str], typer.Argument(metavar="FILE...", help="Workflows (YAML); - reads one from stdin.")],
+    *,
+    owner: Annotated[str | None, typer.Option(help="The owner of their runs; default: as before, else you.")] = None,
+    project: ItsProject = None,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would change.")] = False,
+    as_json: AsJson = False,
+) -> None:
+    """Keep workflows under their names, and let their schedules fire; shows first what changes."""
+    from warrener.client.blocking import Client
+    from warrener_services.cli.screen import say, say_json
+
+    from .shown import outlook
+
+    definitions, problems, found = _read(files), list[str](), {}
+    with Client() as client:
+        for file, one in definitions.items():
+            with _collected(problems, f"{file}: "):
+                found[file] = client.deploy(one.definition, project=project, owner=owner, dry_run=True)
+        if problems:
+            raise InvalidWorkflow(problems)
+        for file, view in found.items():
+            if not as_json:
+                _show_changes(view)
+            if view.changes and not dry_run:
+                workflow = definitions[file].definition
+                found[file] = client.deploy(workflow, project=project, owner=owner, after=view.version - 1)
+            if not as_json:
+                stands = "is unchanged at" if not view.changes else "would be" if dry_run else "is deployed as"
+                say(f"{view.workflow} {stands} version {view.version}. {outlook(found[file])}")
+    if as_json:
+        say_json([*found.values()])
+
+
+def undeploy(workflow: TheWorkflow, *, project: ItsProject = None, as_json: AsJson = False) -> None:
+    """End the schedule and the backfills of a workflow; its runs go on, and its history stays."""
+    from warrener.client.blocking import Client
+    from warrener_services.cli.screen import say, say_json
+
+    with Client() as client:
+        view = client.undeploy(workflow, project=project)
+    say_json(view) if as_json else say(f"{workflow} is not deployed any more.")
+
+
+def _read(files: Sequence[str]) -> dict[str, Definition]:
+    from warrener_services.cli.runs.arguments import read_definition
+
+    definitions, problems, first = {}, list[str](), dict[str, str]()
+    for file in dict.fromkeys(files):
+        with _collected(problems):
+            one = definitions[file] = read_definition(file, lambda read: read.problems_of_every_run())
+            if first.setdefault(one.name, file) != file:
+                problems.append(f"{file}: {first[one.name]} is the workflow {one.name} too; rename one of them")
+    if problems:
+        raise InvalidWorkflow(problems)
+    return definitions
+
+
+@contextmanager
+def _collected(problems: list[str], place: str = "") -> Iterator[None]:
+    try:
+        yield
+    except InvalidWorkflow as error:
+        problems += [place + problem for problem in error.problems]
+
+
+def _show_changes(view: Deployed) -> None:
+    from warrener_services.cli.screen import say, say_aside
+
+    for line in view.changes:
+        say(line)
+    for warning in view.warnings:
+        say_aside(f"warning: {view.workflow}: {warning}")

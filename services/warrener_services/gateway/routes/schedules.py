@@ -1,0 +1,148 @@
+"""Deployed workflows, their schedules and their backfills."""
+
+# ruff: noqa: FAST003 - `TheSchedule` takes the workflow of the path
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from typing import Annotated, Literal
+
+from fastapi import APIRouter, Depends, Path, Query
+
+from warrener.client.views import LIMIT
+from warrener.client.views.runs import SubmittedRun
+from warrener.client.views.schedules import (
+    BackfillAsked,
+    BackfillView,
+    ByAsked,
+    DeployAsked,
+    Deployed,
+    FirePage,
+    ScheduleDetail,
+    SchedulePauseAsked,
+    ScheduleView,
+    TriggerAsked,
+)
+from warrener.messages.wire import ProjectText
+from warrener.store import Transaction
+from warrener.store.schedules import BackfillWish, ScheduleRow, schedule_name
+from warrener.values.bounds import Storable
+from warrener.values.instants import LATEST, Instant
+from warrener_services.gateway.schedules import backfills, deploying, found
+from warrener_services.gateway.schedules.shown import details_of, fire_page, schedule_view
+from warrener_services.gateway.shown.found import shown
+
+from .given import TheCaller, TheGateway
+
+router = APIRouter(tags=["schedules"])
+
+_WISHES: Mapping[str, BackfillWish] = {"pause": "paused", "resume": "running", "cancel": "cancelled"}
+
+
+async def _project(caller: TheCaller, project: ProjectText | None = None) -> str:
+    return project or caller.project
+
+
+TheProject = Annotated[str, Depends(_project)]
+_Name = Annotated[str, Path(max_length=200), Storable]
+
+
+async def _schedule(workflow: _Name, project: TheProject) -> str:
+    return schedule_name(project, workflow)
+
+
+TheSchedule = Annotated[str, Depends(_schedule)]
+_Some = Annotated[int, Query(ge=1, le=LIMIT)]
+
+
+@router.post("/schedules", summary="Deploy a workflow")
+async def deploy(asked: DeployAsked, project: TheProject, caller: TheCaller, gateway: TheGateway) -> Deployed:
+    """Answer once the version is committed. A new or changed schedule never fires for the past."""
+    return await deploying.deploy(gateway, caller, project, asked)
+
+
+@router.get("/schedules", summary="List deployed workflows")
+async def schedules(
+    project: TheProject, gateway: TheGateway, after: Annotated[str, Storable] = "", limit: _Some = LIMIT
+) -> list[ScheduleView]:
+    """List them by their names, behind the name `after`."""
+    rows, now = await gateway.read(lambda tx: tx.schedules.of_project(project, after, limit)), gateway.clock.now()
+    return await asyncio.to_thread(shown, rows, lambda row: schedule_view(row, now))
+
+
+@router.get("/schedules/{workflow}", summary="Show a deployed workflow")
+async def schedule(name: TheSchedule, gateway: TheGateway, count: _Some = 5) -> ScheduleDetail:
+    """Show it with its next `count` fires."""
+    row = await gateway.read(lambda tx: found.known(tx, name))
+    view = await asyncio.to_thread(schedule_view, row, gateway.clock.now(), count)
+    return ScheduleDetail(**dict(view), **await gateway.read(lambda tx: details_of(tx, row)))
+
+
+@router.get("/schedules/{workflow}/fires", summary="Return the ledger of a schedule")
+async def fires(name: TheSchedule, gateway: TheGateway, before: Instant | None = None, limit: _Some = 50) -> FirePage:
+    """Return the fires of the latest logical times. After 90 days they are only counted, by the day."""
+    return await gateway.read(lambda tx: fire_page(tx, found.known(tx, name).name, before or LATEST, limit))
+
+
+@router.post("/schedules/{workflow}/pause", summary="Pause a schedule")
+async def pause_schedule(name: TheSchedule, asked: SchedulePauseAsked, gateway: TheGateway) -> ScheduleView:
+    """Let it start no runs. Its runs and backfills go on."""
+    now, why = gateway.clock.now(), ": ".join(filter(None, (asked.by, asked.reason)))
+
+    def write(tx: Transaction) -> ScheduleRow:
+        tx.schedules.pause(name, found.scheduled(tx, name).paused_at or now, why)
+        return _stirred(tx, name)
+
+    return schedule_view(await gateway.write(write), now)
+
+
+@router.post("/schedules/{workflow}/resume", summary="Resume a schedule")
+async def resume_schedule(name: TheSchedule, gateway: TheGateway) -> ScheduleView:
+    """End a pause; `misfire` decides on the fires that it has missed."""
+
+    def write(tx: Transaction) -> ScheduleRow:
+        tx.schedules.pause(name, None, "")
+        return _stirred(tx, name)
+
+    return schedule_view(await gateway.write(write), gateway.clock.now())
+
+
+@router.post("/schedules/{workflow}/remove", summary="Remove a deployed workflow")
+async def undeploy(name: TheSchedule, asked: ByAsked, gateway: TheGateway) -> ScheduleView:
+    """End its schedule and its backfills. Its runs go on, and its ledger stays."""
+    now = gateway.clock.now()
+    return schedule_view(await gateway.write(lambda tx: deploying.remove(tx, name, asked.by, now)), now)
+
+
+@router.post("/schedules/{workflow}/trigger", status_code=202, summary="Start a run now")
+async def trigger(name: TheSchedule, asked: TriggerAsked, caller: TheCaller, gateway: TheGateway) -> SubmittedRun:
+    """Answer once the run is committed. It starts also during a pause, and beside other runs."""
+    return await found.trigger(gateway, caller, name, asked)
+
+
+@router.post("/schedules/{workflow}/backfills", status_code=202, summary="Run past logical times")
+async def backfill(name: TheSchedule, asked: BackfillAsked, caller: TheCaller, gateway: TheGateway) -> BackfillView:
+    """Answer once the backfill is committed. It keeps the present version of the workflow."""
+    return await backfills.begin(gateway, caller, name, asked)
+
+
+@router.get("/backfills/{backfill}", summary="Show a backfill")
+async def backfill_status(backfill: _Name, gateway: TheGateway) -> BackfillView:
+    """Tell how far it is."""
+    return await gateway.read(lambda tx: backfills.status(tx, backfill))
+
+
+@router.post("/backfills/{backfill}/{what}", summary="Pause, resume or cancel a backfill")
+async def steer_backfill(
+    backfill: _Name, what: Literal["pause", "resume", "cancel"], gateway: TheGateway
+) -> BackfillView:
+    """Answer once the wish is committed. The runs that the backfill has started go on."""
+    await gateway.write(lambda tx: backfills.steer(tx, backfill, _WISHES[what]))
+    return await backfill_status(backfill, gateway)
+
+
+def _stirred(tx: Transaction, name: str) -> ScheduleRow:
+    row = found.known(tx, name)
+    found.stir(tx, row)
+    return row

@@ -1,0 +1,158 @@
+"""The fires of one schedule. Each logical time gets its row as the cursor passes it: started, waiting, or skipped."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from warrener.rules.alerts import Alert, AlertKind
+from warrener.rules.time.schedule import MOST_WAITING, Schedule
+from warrener.rules.time.timetable import FireReason
+from warrener.runs import RunState
+from warrener.store.intents import Wish
+from warrener.store.schedules import CLOCK, DeployedRow, FireRow, ScheduleRow, new_fire
+from warrener.values.zones import stamp
+from warrener_services.scheduler.acts.placing.concurrency import SUPERSEDED
+
+from .ledger import AT_ONCE, LOOK_AGAIN, FireLedger
+
+
+class Firing:
+    """One look at a schedule."""
+
+    def __init__(self, ledger: FireLedger, row: ScheduleRow, schedule: Schedule) -> None:
+        self._ledger, self._row, self._schedule = ledger, row, schedule
+        self._tick, self._now = ledger.tick, ledger.tick.now
+        self._going = ledger.going(row.name, CLOCK)
+        self._stored = row.waiting
+        """How many waiting fires were not read yet; they come before those of `_waiting`."""
+        self._waiting: list[FireRow] = []
+
+    def go_on(self) -> datetime | None:
+        """Decide the fires that are due; return when to look again."""
+        row = self._row
+        if row.cursor < row.deployed.since:
+            self._follow_change()
+        if row.paused_at is not None:
+            row.next_at, row.waiting = self._schedule.timetable.seek(row.cursor), self._stored + len(self._waiting)
+            return None
+        due_at = self._advance()
+        again_at = self._start_waiting()
+        row.waiting = self._stored + len(self._waiting)
+        return min(filter(None, (due_at, again_at)), default=None)
+
+    def _follow_change(self) -> None:
+        """Leap to the change of the timetable. A fire of the old one that is still in time is kept."""
+        row, schedule = self._row, self._schedule
+        if row.next_at is not None and row.cursor < row.next_at <= row.deployed.since:
+            fire = self._fire(row.next_at)
+            if row.paused_at is None and schedule.lateness(row.name, row.next_at, self._now) is None:
+                self._join(fire)
+            else:
+                self._ledger.skip(fire, FireReason.CHANGED, f"like all later ones until {stamp(row.deployed.since)}")
+        row.cursor = row.deployed.since
+
+    def _advance(self) -> datetime | None:
+        """Move the cursor over the logical times that are due; return when the next one is."""
+        row, schedule, left = self._row, self._schedule, AT_ONCE
+        while True:
+            logical, left_out = schedule.timetable.entry_after(row.cursor)
+            row.next_at = None if left_out else logical
+            if logical is None:
+                return None
+            due_at = logical if left_out else schedule.due_at(row.name, logical)
+            if due_at > self._now or not left:
+                return max(due_at, self._now)
+            reason = left_out or schedule.lateness(row.name, logical, self._now)
+            if reason is None:
+                self._join(self._fire(logical))
+            elif reason is FireReason.CAUGHT_UP:
+                self._join(self._fire(logical)._replace(reason=reason))
+            else:
+                self._ledger.skip(self._fire(logical), reason)
+            row.cursor, left = logical, left - 1
+
+    def _join(self, fire: FireRow) -> None:
+        """Let a fire wait for its turn, as far as `overlap` allows."""
+        overlap, ahead = self._schedule.overlap, self._stored + len(self._waiting)
+        keeps_all = fire.reason is FireReason.CAUGHT_UP and self._schedule.misfire == "all"
+        if overlap == "skip" and (self._going or ahead) and not keeps_all:
+            blocker = f"run {self._going[0]} goes on" if self._going else "an earlier fire has its turn"
+            self._ledger.skip(fire, FireReason.OVERLAP, blocker)
+        elif overlap in ("replace_waiting", "cancel_running") and not keeps_all:
+            self._supersede(fire)
+        elif ahead >= MOST_WAITING:
+            self._ledger.skip(fire, FireReason.QUEUE_FULL)
+            self._trouble(f"{MOST_WAITING:,} of them wait for their turn, and later ones are skipped")
+        else:
+            self._waiting.append(self._ledger.keep(fire))
+
+    def _supersede(self, fire: FireRow) -> None:
+        by = f"by the fire of {stamp(fire.logical_time)}"
+        for old in (*self._read(MOST_WAITING), *self._waiting):
+            self._ledger.skip(old, FireReason.SUPERSEDED, by)
+        self._stored, self._waiting = 0, [self._ledger.keep(fire)]
+        if self._schedule.overlap == "cancel_running":
+            self._cancel_going(f"{SUPERSEDED} {by}")
+
+    def _cancel_going(self, reason: str) -> None:
+        tick = self._tick
+        asked = {wish.run for wish in tick.changes.wanted if wish.what == "cancel"}
+        for name, run in sorted(tick.runs.named({*self._going} - asked).items()):
+            if run.state != RunState.CANCELLING:  # a second cancel would end its closing tasks
+                tick.changes.wanted.append(Wish(name, "cancel", self._now, reason))
+                tick.book.look_by(self._now)
+
+    def _start_waiting(self) -> datetime | None:
+        """Start the fires whose turn it is; return when to look at the others."""
+        is_free = self._schedule.overlap == "allow"
+        stored = self._read(AT_ONCE if is_free else 1) if is_free or not self._going else []
+        while self._stored or self._waiting:
+            if self._going and not is_free:
+                return self._now + LOOK_AGAIN
+            if (self._stored and not stored) or self._ledger.is_full:
+                return self._now
+            if not self._ledger.has_quota(self._row.deployed.owner):
+                return self._now + LOOK_AGAIN
+            self._stored -= bool(stored)
+            self._start((stored or self._waiting).pop(0))
+        return None
+
+    def _read(self, most: int) -> list[FireRow]:
+        found = [*self._tick.tx.fires.waiting(self._row.name, most)] if self._stored else []
+        self._stored = len(found) if len(found) < most else max(self._stored, most)
+        return found
+
+    def _start(self, fire: FireRow) -> None:
+        row, logical = self._row, fire.logical_time
+        if row.filled_to is not None and logical <= row.filled_to and self._ledger.with_runs(row.name, [logical]):
+            self._ledger.skip(fire, FireReason.EXISTS, "a backfill has run it")
+        elif (decided := self._ledger.start(fire, row.deployed, self._schedule)).run is None:
+            self._trouble(decided.detail or "")
+        elif row.is_troubled and 2 * (self._stored + len(self._waiting)) < MOST_WAITING:
+            row.is_troubled = False
+            self._tick.alert(_alert(row.deployed, "keeps up again", over=True))
+
+    def _fire(self, logical: datetime) -> FireRow:
+        return new_fire(self._row.deployed, logical, CLOCK, self._schedule.zone, self._now)
+
+    def _trouble(self, why: str) -> None:
+        if not self._row.is_troubled:
+            self._row.is_troubled = True
+            self._tick.alert(_alert(self._row.deployed, f"loses fires: {why}"))
+
+
+def wind_up(ledger: FireLedger, row: ScheduleRow) -> None:
+    """Skip the waiting fires of a workflow that has no schedule any more."""
+    for fire in ledger.tick.tx.fires.waiting(row.name, MOST_WAITING) if row.waiting else ():
+        ledger.skip(fire, FireReason.CHANGED, "its schedule was removed")
+    if row.is_troubled:
+        ledger.tick.alert(_alert(row.deployed, "was removed", over=True))
+    row.waiting, row.next_at, row.is_troubled = 0, None, False
+
+
+def _alert(deployed: DeployedRow, says: str, *, over: bool = False) -> Alert:
+    return Alert(
+        AlertKind.SCHEDULE_TROUBLE, deployed.schedule, f"The schedule of {deployed.workflow} {says}.", over=over,
+        owner=deployed.owner, project=deployed.project,
+        look=f"warrener schedules history {deployed.workflow} --project {deployed.project}",
+    )  # fmt: skip

@@ -1,0 +1,120 @@
+"""The fires of one tick. Each is written with its run and its schedule's cursor, under the epoch of their shard."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from datetime import datetime, timedelta
+
+from warrener.errors import InvalidWorkflow
+from warrener.ids import RunId, new_run_id
+from warrener.messages.submissions import RunRequest
+from warrener.rules.time.schedule import Schedule
+from warrener.rules.time.timetable import FireReason
+from warrener.runs import FINAL
+from warrener.store.runs import RunRow
+from warrener.store.schedules import CLOCK, DeployedRow, FireRow, FireState, ScheduleRow, home_shard
+from warrener.values.bounds import storable
+from warrener.values.zones import stamp
+from warrener.workflows.definition import Definition
+from warrener.workflows.submission import Planner
+from warrener.workflows.templates.filters import Effort
+from warrener.workflows.time.params import params_at
+from warrener_services.scheduler.acts.submissions import take_in
+from warrener_services.scheduler.tick.tick import MOST_PLANNING, Tick
+
+AT_ONCE = 100
+"""The most fires of one schedule or backfill in a tick; then others have their turn."""
+LOOK_AGAIN = timedelta(minutes=1)
+"""The end of a run stirs the schedule that waits for it. Nothing tells it of room in a quota."""
+_MOST_FIRES = 1_000
+_LONGEST_DETAIL = 500
+
+
+class FireLedger:
+    """The fires that a tick decides for some schedules."""
+
+    def __init__(self, tick: Tick, rows: Collection[ScheduleRow]) -> None:
+        self.tick, self._planned = tick, tick.planning
+        self.fires: dict[tuple[str, datetime, str], FireRow] = {}
+        self._digests = {
+            row.deployed.digest for row in rows if row.deployed.digest is not None and _may_fire(row, tick)
+        }
+        self._texts: dict[str, str] = {}
+        ended = {run.id for run in tick.runs.ended if run.state in FINAL}
+        stored = tick.tx.schedules.going([row.name for row in rows])
+        self._going = {key: [run for run in runs if run not in ended] for key, runs in stored.items()}
+
+    @property
+    def is_full(self) -> bool:
+        """Whether further fires have to wait for the next tick. Submissions do not count: they cannot starve fires."""
+        return len(self.fires) >= _MOST_FIRES or self.tick.planning - self._planned >= MOST_PLANNING
+
+    def going(self, schedule: str, origin: str) -> list[RunId]:
+        """Return the unfinished runs of a schedule's clock, or of a backfill."""
+        return self._going.setdefault((schedule, origin), [])
+
+    def with_runs(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
+        """Return those of some logical times that have a run."""
+        new = {fire.logical_time for fire in self.fires.values() if fire.schedule == schedule and fire.run}
+        return self.tick.tx.fires.with_runs(schedule, times) | new.intersection(times)
+
+    def has_quota(self, owner: str) -> bool:
+        """Tell whether an owner may have one more run, and count it."""
+        tick = self.tick
+        most = tick.book.scheduling.file.quota(owner).max_queued
+        return tick.book.open_runs.let_in(tick.tx, owner, 1, most, tick.now) is None
+
+    def keep(self, fire: FireRow) -> FireRow:
+        """Write a fire with this tick."""
+        self.fires[fire.schedule, fire.logical_time, fire.origin] = fire
+        return fire
+
+    def skip(self, fire: FireRow, reason: FireReason, detail: str | None = None) -> FireRow:
+        """Decide that a fire gets no run."""
+        return self.keep(fire._replace(state=FireState.SKIPPED, reason=reason, detail=detail, at=self.tick.now))
+
+    def start(self, fire: FireRow, deployed: DeployedRow, schedule: Schedule, task_class: str | None = None) -> FireRow:
+        """Give a fire its run; it is skipped as `refused` if none can be made."""
+        text = self._text(deployed)
+        try:
+            run = self._run(fire, deployed, schedule, Definition.accepted(text), task_class)
+        except InvalidWorkflow as error:
+            return self.skip(fire, FireReason.REFUSED, storable(error.problems[0][:_LONGEST_DETAIL]))
+        take_in(self.tick, run, text)
+        self.going(fire.schedule, fire.origin).append(run.id)
+        return self.keep(fire._replace(state=FireState.STARTED, run=run.id, version=deployed.version, at=self.tick.now))
+
+    def _run(
+        self, fire: FireRow, deployed: DeployedRow, schedule: Schedule, definition: Definition, task_class: str | None
+    ) -> RunRow:
+        tick, terms, planner, work = self.tick, self.tick.terms, Planner(definition, len(self.tick.runs.new)), Effort()
+        try:
+            params = params_at(schedule, fire.logical_time, work)
+            request = RunRequest(key="fire", params=params, logical_time=fire.logical_time, task_class=task_class)
+            run = planner.run(
+                deployed.owner, request, now=tick.now, shards=terms.shards, rng=terms.rng, project=deployed.project
+            )
+        finally:
+            tick.planning += work.done + planner.done
+        if run.concurrency is None:
+            run.shard = home_shard(fire.schedule, terms.shards)
+            run.id = new_run_id(tick.now, run.shard, terms.rng)
+        run.key = f"{run.workflow}@{stamp(fire.logical_time)}/{run.id}"  # with its id, nobody can have taken it
+        run.origin = fire.origin
+        run.counts_from = fire.logical_time if fire.origin == CLOCK and fire.reason is None else None
+        return run
+
+    def _text(self, deployed: DeployedRow) -> str:
+        """Return a definition; the short ones of all schedules that may fire are read together."""
+        assert deployed.digest is not None
+        if self._digests:
+            self._texts, self._digests = self.tick.tx.runs.short_definitions(self._digests), set()
+        if deployed.digest not in self._texts:
+            text = self.tick.runs.definition(deployed.digest)
+            assert text is not None, "its definition is gone"
+            self._texts[deployed.digest] = text
+        return self._texts[deployed.digest]
+
+
+def _may_fire(row: ScheduleRow, tick: Tick) -> bool:
+    return bool(row.waiting) or (row.due_at is not None and row.due_at <= tick.now)

@@ -1,0 +1,55 @@
+"""A deployed workflow with a few fires and a backfill, and what its ledger must say in the end."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from random import Random
+
+from simulation.store import BEGIN, Disk
+from warrener.rules.time.rhythms import JUST
+from warrener.store import Changes, Transaction
+from warrener.store.schedules import BackfillRow, DeployedRow, home_shard
+from warrener.values.zones import stamp
+from warrener.workflows.definition import Definition
+from warrener.workflows.submission import definition_row
+from warrener.workflows.time.reading import rule_text
+
+_NAME, _STEP, _FIRES = "default/timed", timedelta(seconds=9), 5
+_NEVER = {
+    "a logical time has two runs": "runs WHERE origin NOT NULL GROUP BY logical_time HAVING count(*) > 1",
+    "a run has no fire": "runs WHERE origin NOT NULL AND id NOT IN (SELECT run FROM fires WHERE run NOT NULL)",
+    "a fire has lost its run": "fires WHERE run NOT NULL AND run NOT IN (SELECT id FROM runs)",
+    "a fire waits": "fires WHERE state = 'waiting'",
+    "a run goes on": "runs WHERE origin NOT NULL AND finished_at IS NULL",
+    "fires are missing": f"schedules WHERE (SELECT count(*) FROM fires WHERE origin = '') != {_FIRES}",
+    "a backfill is not done": "backfills WHERE finished_at IS NULL OR started + existing != total",
+    "a stir is left": "stirs",
+}
+
+
+def deploy(seed: int, shards: int, tx: Transaction) -> None:
+    """Deploy the workflow of a seed, unless that is done; its backfill competes with the clock."""
+    rng = Random(f"schedule {seed}")
+    schedule = {
+        "every": _STEP.seconds, "from": stamp(BEGIN + _STEP), "until": stamp(BEGIN + (_FIRES + 1) * _STEP), "late": 4,
+        "misfire": rng.choice(("skip", "latest", "all")), "jitter": rng.choice((0, 5)),
+        "overlap": rng.choice(("queue", "skip", "replace_waiting", "cancel_running", "allow")),
+    }  # fmt: skip
+    top = {"workflow": "timed", "schedule": schedule, **rng.choice(({}, {"concurrency": {"key": "timed"}}))}
+    definition = Definition.parse(
+        {**top, "params": {"p": 0}, "tasks": {"t0": {"call": {"function": "app.f"}, "retry": 0}}}
+    )
+    version = DeployedRow(_NAME, 1, definition.digest, rule_text(top), BEGIN, "tester", "tester", BEGIN)
+    if not tx.schedules.load([_NAME]):
+        shard = home_shard(_NAME, shards)
+        tx.write(Changes(definitions=[definition_row(definition, BEGIN)], stirred=[(shard, _NAME)]))
+        tx.schedules.deploy(version, shard)
+        span = BEGIN, BEGIN + 2 * _STEP
+        tx.schedules.add_backfill(
+            BackfillRow(version, "b", *span, 1, False, False, "batch", 2, "", BEGIN, BEGIN - JUST)
+        )
+
+
+def faults_of_ledger(disk: Disk) -> list[str]:
+    """Say what is wrong, or not done yet."""
+    return [says for says, rows in _NEVER.items() if disk.connection.execute(f"SELECT 1 FROM {rows}").fetchall()]

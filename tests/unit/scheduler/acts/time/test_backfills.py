@@ -1,0 +1,91 @@
+"""Backfills: a run for each past logical time that has none."""
+
+from __future__ import annotations
+
+import pytest
+
+from office import NAME, Office
+from rig import at_once
+from warrener.client.views.schedules import ByAsked
+from warrener.errors import Conflict, InvalidWorkflow
+from warrener.workflows.fields.policy import policy_of
+from warrener_services.gateway.routes import schedules as routes
+
+
+@pytest.fixture
+def office() -> Office:
+    office = Office("2025-03-18T12:00Z")
+    office.deploy({"cron": "@daily", "from": "2025-01-20"})
+    return office
+
+
+@pytest.mark.parametrize("is_folded", [False, True])
+def test_a_backfill_makes_no_other_runs_and_none_twice(office: Office, is_folded: bool) -> None:
+    """apache/airflow#47886, #1266, #1089."""
+    first = office.backfill("2025-01-01", "2025-01-03")
+    for _ in range(3):
+        office.finish()
+        (run,) = office.going()
+        assert policy_of(office.task(run).policy).task_class == "batch"
+    office.finish()
+    assert office.ledger("%d") == ["01 started", "02 started", "03 started"]
+    assert office.progress(first).state == "finished"
+    if is_folded:
+        assert office.do(lambda tx: tx.fires.fold(office.now, 100)) == 3
+    second = office.backfill("2025-01-01", "2025-01-03")
+    office.go_to("2025-03-19T00:00Z")
+    assert [one.reason for one in office.fires() if one.origin == second.id] == ["exists"] * 3
+    assert (office.ledger("%m-%d")[-1], len(office.all_runs())) == ("03-19 started", 4)
+    office.backfill("2025-01-01", "2025-01-03T00:00Z", again=True, parallel=5)
+    office.finish()
+    assert len(office.going()) == 2
+
+
+def test_a_backfill_has_its_own_order_and_its_own_pause(office: Office) -> None:
+    backfill = office.backfill("2025-01-01", "2025-01-09", parallel=2, newest_first=True)
+    office.pause()
+    office.finish()
+    assert office.ledger("%d") == ["08 started", "09 started"]
+    for what, started in (("pause", 2), ("resume", 4), ("cancel", 4)):
+        at_once(routes.steer_backfill(backfill.id, what, office.gateway))
+        office.finish()
+        assert office.progress(backfill).started == started
+    with pytest.raises(Conflict, match="is over"):
+        at_once(routes.steer_backfill(backfill.id, "resume", office.gateway))
+
+
+def test_the_clock_leaves_out_what_a_backfill_has_run_during_a_pause(office: Office) -> None:
+    office.pause()
+    office.go_to("2025-03-19T08:00Z")
+    office.backfill("2025-03-19", "2025-12-31")
+    office.finish()
+    office.resume()
+    office.finish()
+    assert office.ledger("%d") == ["19 started", "19 exists"]
+
+
+def test_a_backfill_ends_with_its_workflow(office: Office) -> None:
+    backfill = office.backfill("2025-01-01", "2025-01-09")
+    at_once(routes.undeploy(NAME, ByAsked(), office.gateway))
+    office.go_to("2025-03-20T00:00Z")
+    assert (office.fires(), office.progress(backfill).state) == ([], "cancelled")
+
+
+def test_a_repeated_request_is_one_backfill(office: Office) -> None:
+    for _ in range(2):
+        office.backfill("2025-01-01", "2025-01-01", id="same", again=True)
+    with pytest.raises(Conflict, match="another backfill"):
+        office.backfill("2025-01-02", "2025-01-03", id="same")
+    office.finish()
+    assert len(office.all_runs()) == 1
+
+
+def test_odd_ranges_start_nothing(office: Office) -> None:
+    assert office.backfill("2020-01-01", "2024-12-31", dry_run=True).total == 1_827
+    with pytest.raises(Conflict, match="1,827 runs"):
+        office.backfill("2020-01-01", "2024-12-31")
+    for ends in (("2026-01-01", "2026-02-01"), ("2025-02-01", "2025-01-01"), ("then", "now")):
+        with pytest.raises(InvalidWorkflow):
+            office.backfill(*ends)
+    office.finish()
+    assert office.fires() == []
