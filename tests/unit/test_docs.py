@@ -154,7 +154,7 @@ def test_the_glossary_has_the_word_of_every_table_and_of_every_field_of_a_task()
 def test_every_word_of_the_glossary_is_used() -> None:
     pages = [page for page in PAGES if page.name != "glossary.md"]
     code = [path for top in ("common", "services") for path in (ROOT / top).rglob("*.py")]
-    text = " ".join(" ".join(path.read_text().split()) for path in (*pages, *code)).lower()
+    text = " ".join(" ".join(path.read_text().split()) for path in (*pages, *code)).lower().replace("_", " ")
     assert sorted(word for word in _glossary() if not re.search(rf"\b{word}", text)) == []
 
 

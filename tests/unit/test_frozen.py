@@ -11,7 +11,18 @@ from typing import Any
 from warrener import messages, rules, store
 from warrener.messages.wire import Part
 
-CHANGING = {"Changes", "Sorted", "RunRow", "TaskRow", "TaskChange", "MapRow", "AlertRow", "Letter"}
+CHANGING = {
+    "Changes",
+    "Sorted",
+    "RunRow",
+    "TaskRow",
+    "TaskChange",
+    "MapRow",
+    "AlertRow",
+    "Letter",
+    "ScheduleRow",
+    "BackfillRow",
+}
 """What a scheduler or a desk writes on until the store has it."""
 
 

@@ -199,7 +199,7 @@ _OF_OTHERS = {
     ),
     **dict.fromkeys(
         ("cron", "every", "interval", "schedule_interval", "start_date", "catchup", "at"),
-        "schedules are not built yet; submit the run when it is due",
+        "a workflow has schedule: {cron: LINE} or {every: 1h}; see docs/schedules.md",
     ),
     **dict.fromkeys(("steps", "jobs", "stages", "dag", "rules", "processes"), "write tasks: {NAME: …}"),
     **dict.fromkeys(

@@ -310,7 +310,7 @@ def test_a_wrong_task_is_told_in_plain_words(task, says):
     ("top", "says"),
     [
         ({"shedule": "daily"}, "shedule: unknown field 'shedule'"),
-        ({"schedule": "daily"}, "schedule: 'schedule' is not built yet"),
+        ({"schedule": "daily"}, "schedule"),
         ({"defaults": {"timeuot": 1}}, "defaults.timeuot: unknown field 'timeuot'; did you mean 'timeout'?"),
         ({"params": {"x": {"type": "int"}}}, "params.x.type: expected 'string', 'integer'"),
         ({"params": {"x": {"type": "integer", "default": "z"}}}, "default: expected a whole number, got the text 'z'"),

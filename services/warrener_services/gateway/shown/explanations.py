@@ -91,11 +91,8 @@ def why_run(
 
     `others`: the first runs with its key of `concurrency`.
     """
-    if run.not_before is not None:
-        behind = "; if that lasts, see `warrener doctor`" * (run.not_before < now)
-        return f"It waits for its time, {clock(run.not_before, now)}{behind}."
     if run.state == RunState.ACCEPTED:
-        return _blocked(run, others) if run.blocked else _accepted(run, now)
+        return _blocked(run, others, now) if run.blocked else _accepted(run, now)
     if run.reopens:
         return f"It is about to go on. It is large: those of its {run.tasks:,} tasks that run again are being opened."
     if goes_on:
@@ -109,7 +106,10 @@ def why_run(
     return f"It waits for {open_tasks} task{'' if one else 's'} that {'is' if one else 'are'} not finished."
 
 
-def _blocked(run: RunRow, others: Sequence[RunRow]) -> str:
+def _blocked(run: RunRow, others: Sequence[RunRow], now: datetime) -> str:
+    if run.not_before is not None:
+        behind = "; if that lasts, see `warrener doctor`" * (run.not_before < now)
+        return f"It waits for its time, {clock(run.not_before, now)}{behind}."
     ahead = sum(bool(one.blocked) and (one.accepted_at, one.id) < (run.accepted_at, run.id) for one in others)
     going = [one for one in others if one.blocked is False]
     return f"It waits for its turn: {fullness(run, going)}. Its place in the queue is {ahead + 1:,}."

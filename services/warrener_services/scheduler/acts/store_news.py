@@ -77,6 +77,8 @@ def look_around(tick: Tick) -> None:
     look_at_stranded(tick)
     if limit in (len(accepted), len(wanted)) or len(due) == due_limit or tick.full or tick.changes.wanted:
         book.look_at = tick.now  # there may be more
+    elif any(not run.tasks and book.owns(run.shard) for run in tick.runs.new.values()):
+        book.look_at = tick.now  # this look could not see them yet
 
 
 def _workable(tick: Tick, due: Sequence[TaskRow]) -> Iterator[TaskRow]:
