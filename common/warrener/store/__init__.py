@@ -29,6 +29,7 @@ from warrener.rules.fleet.penalties import Penalty
 from warrener.store.admin_files import AdminFile
 from warrener.store.alerts import Alerts, Delays, Letters
 from warrener.store.configuration import Configuration
+from warrener.store.dispatch import DispatchRows, Memo, Wakeup
 from warrener.store.evidence import Evidence, LogPiece, ParkedMessage, Stray
 from warrener.store.intents import Intents, Intervention, Wish
 from warrener.store.limits import Charge, Hold, KeptLimit, Limits
@@ -95,6 +96,9 @@ class Changes:
     fires: list[FireRow] = field(default_factory=list)  # new, or in place of those that waited
     stirred: Sequence[tuple[int, str]] = ()  # schedules that their owners should look at, by shard
     heeded: list[int] = field(default_factory=list)  # stirs that are done with
+    memos: list[Memo] = field(default_factory=list)
+    wakeups: list[Wakeup] = field(default_factory=list)
+    woken: list[int] = field(default_factory=list)  # wakeups that are done with
 
 
 class Transaction(Protocol):
@@ -120,6 +124,7 @@ class Transaction(Protocol):
     limits: Limits
     schedules: Schedules
     fires: Fires
+    dispatch: DispatchRows
 
     def write(self, changes: Changes) -> None:
         """Write changes within the transaction.

@@ -12,9 +12,9 @@ from warrener.runs import RunState
 
 What = Literal[
     "cancel", "retry", "rerun", "skip", "pause", "resume", "approve", "reject", "halt", "change", "add", "rescue",
-    "release", "reline",
+    "release", "reline", "lend",
 ]  # fmt: skip
-"""The kinds of intents. Schedulers ask for `halt`, `release` and `reline` themselves."""
+"""The kinds of intents. Schedulers ask for `halt`, `release`, `reline` and `lend` themselves."""
 
 
 @dataclass(frozen=True, slots=True)

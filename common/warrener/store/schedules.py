@@ -201,6 +201,10 @@ class Fires(Protocol):
         """Return the fires of the latest logical times before a moment: `limit`, and the others of the last time."""
         ...
 
+    def between(self, schedule: str, begins: datetime, ends: datetime, limit: int) -> Sequence[FireRow]:
+        """Return the first fires from one logical time on and before another, without those of a person."""
+        ...
+
     def with_runs(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
         """Return those of some logical times for which the clock or a backfill has started a run, however long ago."""
         ...

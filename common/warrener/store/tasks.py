@@ -10,6 +10,7 @@ from typing import Protocol
 from warrener.ids import DEFAULT_PROJECT, AttemptRef, BootId, RunId, TaskRef, WorkerName
 from warrener.lanes import Lane, lane_in, limits_in, line_of, profile_in, site_in
 from warrener.rules.retries import Failure, names_of
+from warrener.runs import COUNTS_AS_FAILED
 from warrener.states import Move, State
 
 Need = tuple[RunId, int, int, str | None]
@@ -75,6 +76,11 @@ class TaskRow:
     def line(self) -> Lane:
         """The line in which it stands while it is ready."""
         return line_of(self.lane, self.limits, self.site, self.profile)
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether its end fails its run, unless it is excused. That of a run which it awaits counts as its own."""
+        return self.state in COUNTS_AS_FAILED or (self.cause == "awaits" and self.state is State.UPSTREAM_FAILED)
 
     @property
     def attempt_ref(self) -> AttemptRef:

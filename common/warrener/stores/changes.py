@@ -52,6 +52,7 @@ from warrener.stores.tables import (
     logs,
     maps,
     marks,
+    memos,
     needs,
     outbox,
     parked,
@@ -63,6 +64,7 @@ from warrener.stores.tables import (
     tasks,
     to_microseconds,
     usage,
+    wakeups,
     workflows,
 )
 
@@ -245,6 +247,9 @@ _PARTS = (
     _rows("fires", fires, tuple, anew=True),
     _rows("stirred", stirs, tuple),
     _Edit("heeded", "delete", stirs, ("id",), lambda one: (one,)),
+    _rows("memos", memos),
+    _rows("wakeups", wakeups),
+    _Edit("woken", "delete", wakeups, ("id",), lambda one: (one,)),
 )  # fmt: skip
 LOCKED = tuple(dict.fromkeys(["shards", *(part.table.name for part in _PARTS)]))
 """The tables in the order in which a scheduler locks them. A program that needs several tables for itself locks them in

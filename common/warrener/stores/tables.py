@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
-from typing import Any
+from typing import Any, get_args, get_type_hints
 
 import structlog
 from sqlalchemy import (
@@ -36,8 +36,10 @@ from sqlalchemy import (
 )
 
 from warrener.errors import StoreRefused
-from warrener.ids import DEFAULT_PROJECT
+from warrener.ids import DEFAULT_PROJECT, RunId
+from warrener.rules.data.circuits import Circuit
 from warrener.rules.ordering import NEVER
+from warrener.store import dispatch
 from warrener.values.instants import EARLIEST, LATEST
 
 log = structlog.get_logger(__name__)
@@ -213,6 +215,7 @@ runs = Table(
     Column("expires_at", Moment),
     _partial("runs_not_before", text("not_before IS NOT NULL"), "not_before"),
     _partial("runs_expires_at", text("expires_at IS NOT NULL"), "expires_at"),
+    Index("runs_times", "workflow", "logical_time", "accepted_at"),
     _partial("runs_fired", IS_FIRED, "project", "workflow"),
     _partial("runs_concurrent", IS_CONCURRENT, "concurrency", "blocked", "accepted_at", "id"),
     _partial("runs_children", text("parent IS NOT NULL"), "parent", "parent_n"),
@@ -735,3 +738,51 @@ backfills = Table(
     Column("finished_at", Moment),
     Index("backfills_schedule", "schedule", "finished_at"),
 )
+
+# ── the dispatcher: `warrener.store.dispatch` explains the columns ───────────────────────────────────────────────────
+
+_TYPES: dict[Any, Any] = {str: Text, RunId: Text, int: BigInteger, float: Double, bool: Boolean, datetime: Moment}
+
+
+def _column(name: str, hint: Any) -> Column[Any]:
+    if name == "id":
+        return Column(name, Serial, nullable=False, autoincrement=True)
+    kind, *optional = get_args(hint) or [hint]
+    return Column(
+        name, Deadline if name == "deadline_at" else _TYPES[kind], nullable=bool(optional), autoincrement=False
+    )
+
+
+def _of_rows(name: str, row: type, keys: int, *indexes: str) -> Table:
+    """Make the table of a class of rows. An index names its columns, and leaves out rows without the last one."""
+    columns = {field: _column(field, hint) for field, hint in get_type_hints(row).items()}
+    made = []
+    for names in map(str.split, indexes):
+        title, is_there = "_".join([name, *names]), text(f'"{names[-1]}" IS NOT NULL')
+        made.append(_partial(title, is_there, *names) if columns[names[-1]].nullable else Index(title, *names))
+    return Table(name, metadata, *columns.values(), PrimaryKeyConstraint(*[*columns][:keys]), *made, info={"row": row})
+
+
+journal = Table(
+    "journal",
+    metadata,
+    Column("id", SmallInteger, primary_key=True, autoincrement=False),  # its one row is the lock
+    Column("offset", BigInteger, nullable=False),
+)
+memos = _of_rows("memos", dispatch.Memo, 1)
+wakeups = _of_rows("wakeups", dispatch.Wakeup, 1)
+entries = _of_rows("entries", dispatch.EntryRow, 1, "topic offset", "topic key offset", "due_at")
+datasets = _of_rows("datasets", dispatch.DatasetRow, 1, "due_at")
+versions = _of_rows("versions", dispatch.VersionRow, 1, "topic partition offset", "topic offset", "root", "key")
+reads = _of_rows("reads", dispatch.ReadRow, 2, "offset")
+links = _of_rows("links", dispatch.LinkRow, 3, "topic role")
+consumers = _of_rows("consumers", dispatch.ConsumerRow, 1, "due_at")
+uptakes = _of_rows("uptakes", dispatch.UptakeRow, 2, "consumer outcome offset", "consumer key", "offset")
+gatherings = _of_rows("gatherings", dispatch.GatheringRow, 2, "consumer due_at")
+waits = _of_rows("waits", dispatch.WaitRow, 1, "run", "due_at")
+interests = _of_rows("interests", dispatch.InterestRow, 3, "wait")
+loans = _of_rows("loans", dispatch.LoanRow, 1)
+results = _of_rows("results", dispatch.ResultRow, 1, "root", "due_at")
+tallies = _of_rows("tallies", dispatch.TallyRow, 1)
+circuits = _of_rows("circuits", Circuit, 1)
+subscriptions = _of_rows("subscriptions", dispatch.SubscriptionRow, 1)

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from typing import cast
+
 from sqlalchemy import Connection
 
 from warrener.store import Changes, Transaction
 from warrener.store.admin_files import AdminFile
 from warrener.store.alerts import Alerts, Delays, Letters
 from warrener.store.configuration import Configuration
+from warrener.store.dispatch import DispatchRows
 from warrener.store.evidence import Evidence
 from warrener.store.intents import Intents
 from warrener.store.limits import Limits
@@ -26,6 +29,7 @@ from warrener.stores.queries.alerts.delays import SqlDelays
 from warrener.stores.queries.alerts.episodes import SqlAlerts
 from warrener.stores.queries.alerts.letters import SqlLetters
 from warrener.stores.queries.configuration import SqlConfiguration
+from warrener.stores.queries.dispatch.questions import SqlDispatchRows
 from warrener.stores.queries.evidence import SqlEvidence
 from warrener.stores.queries.intents import SqlIntents
 from warrener.stores.queries.limits import SqlLimits
@@ -67,6 +71,7 @@ class SqlTransaction:
         self.limits: Limits = SqlLimits(connection)
         self.schedules: Schedules = SqlSchedules(connection)
         self.fires: Fires = SqlFires(connection)
+        self.dispatch = cast("DispatchRows", SqlDispatchRows(connection))
 
     def write(self, changes: Changes) -> None:
         if self._connection.dialect.name == "postgresql":

@@ -36,10 +36,11 @@ from warrener.stores.tables import (
     strays,
     tasks,
     usage,
+    waits,
     workflows,
 )
 
-_PARTS = (tasks, needs, maps, items, attempts, usage, deaths, strays, interventions, logs, marks)
+_PARTS = (tasks, needs, maps, items, attempts, usage, deaths, strays, interventions, logs, marks, waits)
 """The tables with rows of a run, in the order of dropping. Tasks go first: a run that lacks some cannot be retried."""
 
 _PAGES_AT_ONCE = 500

@@ -40,6 +40,11 @@ class SqlFires:
         page = self._fires(query.limit(limit))
         return page if len(page) < limit else self._fires(query.where(fires.c.logical_time >= page[-1].logical_time))
 
+    def between(self, schedule: str, begins: datetime, ends: datetime, limit: int) -> Sequence[FireRow]:
+        ours = fires.c.schedule == schedule, ~fires.c.origin.startswith(HAND)
+        query = select(fires).where(*ours, fires.c.logical_time >= begins, fires.c.logical_time < ends)
+        return self._fires(query.order_by(fires.c.logical_time).limit(limit))
+
     def with_runs(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
         given = Rows(self._connection.dialect.name, {"moment": BigInteger()})
         moments = select(given.table.c.moment)

@@ -1,0 +1,1 @@
+"""The rules of data sets, circuits and lent urgency."""

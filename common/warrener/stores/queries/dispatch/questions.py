@@ -1,0 +1,166 @@
+"""The tables of the dispatcher, and its questions that go beyond a key."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from datetime import datetime
+from functools import lru_cache
+from itertools import accumulate
+from typing import Any
+
+from sqlalchemy import (
+    ColumnElement,
+    Connection,
+    Executable,
+    Select,
+    Table,
+    Text,
+    bindparam,
+    func,
+    or_,
+    select,
+    text,
+    update,
+)
+
+from warrener.rules.data.urgency import Urgency, greatest
+from warrener.store.dispatch import ANY, LOAN, EntryRow, Memo, RunOfTime, VersionRow, Wakeup
+from warrener.stores.queries.dispatch.keyed import LIMIT, SqlKeyed, is_among
+from warrener.stores.queries.shards import among, owned
+from warrener.stores.rows import Rows, one_of
+from warrener.stores.tables import entries, interests, journal, loans, memos, metadata, runs, versions, waits, wakeups
+from warrener.values.instants import EARLIEST
+
+_PAGE_CHARACTERS = 1_000_000
+_LOCK = text('INSERT INTO journal VALUES (1, 0) ON CONFLICT (id) DO UPDATE SET id = 1 RETURNING "offset"')
+_BY_INDEX = text(
+    "SELECT set_config(name, 'off', true) FROM unnest(ARRAY['enable_seqscan', 'enable_hashjoin', 'enable_mergejoin'])"
+    " AS name"
+)
+"""These tables grow a thousandfold between two of PostgreSQL's looks at them."""
+_TIMED = [metadata.tables[name] for name in ("waits", "consumers", "datasets", "results", "entries")]
+_AGENDA = select(
+    select(func.min(memos.c.id)).scalar_subquery(),
+    *(select(func.min(one.c.due_at)).where(one.c.due_at.is_not(None)).scalar_subquery() for one in _TIMED),
+)
+
+
+class SqlDispatchRows:
+    """Queries of the dispatcher."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection, self._dialect = connection, connection.dialect.name
+
+    def __getattr__(self, table: str) -> Any:
+        """Return the rows of a table. Most transactions need none, so they are made when they are asked for."""
+        return SqlKeyed(self._connection, metadata.tables[table])
+
+    def lock(self) -> int:
+        if self._dialect == "postgresql":
+            self._connection.execute(_BY_INDEX)
+        return int(self._connection.execute(_LOCK).scalar_one())
+
+    def advance(self, offset: int) -> None:
+        self._connection.execute(update(journal), {"offset": offset})
+
+    def last_offset(self) -> int:
+        return self._connection.scalar(select(journal.c.offset)) or 0
+
+    def agenda(self) -> dict[str, datetime]:
+        memo, *moments = self._connection.execute(_AGENDA).one()
+        timed = {table.name: moment for table, moment in zip(_TIMED, moments, strict=True) if moment}
+        return timed if memo is None else {memos.name: EARLIEST, **timed}
+
+    def first_memos(self, limit: int) -> tuple[Sequence[Memo], bool]:
+        return self._page(memos, 0, limit)
+
+    def wakeups_of(self, shards: Collection[int], limit: int) -> Sequence[Wakeup]:
+        return [*self.wakeups.read(_wakeups(owned(shards)), {"limit": limit})]
+
+    def page(self, topic: str, after: int, limit: int, key: str | None = None) -> tuple[Sequence[EntryRow], bool]:
+        return self._page(entries, after, limit, topic=topic, **({} if key is None else {"key": key}))
+
+    def _page(self, table: Table, after: int, limit: int, **equal: Any) -> tuple[list[Any], bool]:
+        lengths = self._connection.scalars(_lengths(table, (*equal,)), {**equal, "after": after, "limit": limit}).all()
+        fit = max(1, sum(length <= _PAGE_CHARACTERS for length in accumulate(lengths)))
+        rows = SqlKeyed[Any](self._connection, table).find(fit, after=after, **equal) if lengths else []
+        return rows, len(rows) == len(lengths) < limit
+
+    def offset_before(self, topic: str, moment: datetime) -> int:
+        query = select(entries.c.offset).where(entries.c.topic == topic, entries.c.at < moment)
+        return self._connection.scalar(query.order_by(entries.c.offset.desc()).limit(1)) or 0
+
+    def newest(self, partitions: Iterable[tuple[str, str]]) -> dict[tuple[str, str], VersionRow]:
+        query, given = _newest(self._dialect)
+        return {(row.topic, row.partition): row for row in self.versions.read(query, given.bind({*partitions}))}
+
+    def wake(self, news: Collection[tuple[str, str]], now: datetime) -> None:
+        some = {one for topic, key in news if key != ANY for one in ((topic, key), (topic, ANY))}
+        for columns, values in ((("topic", "key"), some), (("topic",), {one[:1] for one in news if one[1] == ANY})):
+            if values:
+                statement, given = _wake(self._dialect, columns)
+                self._connection.execute(statement, {"now": now, **given.bind(values)})
+
+    def lent(self, borrowers: Collection[str]) -> dict[str, Urgency]:
+        is_ours, given = one_of(self._connection, interests.c.key, borrowers)
+        lenders = interests.join(waits, waits.c.name == interests.c.wait)
+        query = select(interests.c.key, *_most_urgent(waits), *_most_urgent(loans)).group_by(interests.c.key)
+        query = query.select_from(lenders.outerjoin(loans, loans.c.borrower == waits.c.root))
+        return {
+            row[0]: greatest(Urgency(*one) for one in (row[1:4], row[4:]) if one[0] is not None)
+            for row in self._connection.execute(query.where(interests.c.topic == LOAN, is_ours), given)
+        }
+
+    def runs_between(self, schedule: str, begins: datetime, ends: datetime, limit: int) -> Sequence[RunOfTime]:
+        return self._runs(schedule, begins, ends, limit)
+
+    def last_runs(self, schedule: str, before: datetime, states: Collection[str], limit: int) -> Sequence[RunOfTime]:
+        return self._runs(schedule, EARLIEST, before, limit, runs.c.state.in_(sorted(states)))
+
+    def _runs(
+        self, schedule: str, begins: datetime, ends: datetime, limit: int, *more: ColumnElement[bool]
+    ) -> list[RunOfTime]:
+        project, _, workflow = schedule.partition("/")
+        ours = runs.c.workflow == workflow, runs.c.project == project, runs.c.parent.is_(None), *more
+        found: list[RunOfTime] = []
+        for time, *only in ([runs.c.logical_time], [runs.c.accepted_at, runs.c.logical_time.is_(None)]):
+            query = select(time, runs.c.id, runs.c.state).where(*ours, *only, time >= begins, time < ends)
+            query = query.order_by(runs.c.logical_time.desc(), runs.c.accepted_at.desc()).limit(limit)
+            found += map(RunOfTime._make, self._connection.execute(query))
+        return sorted(found, reverse=True)[:limit]
+
+
+def _most_urgent(table: Table) -> list[ColumnElement[Any]]:
+    return [func.max(table.c.priority), func.min(table.c.deadline_at), func.max(table.c.path_s)]
+
+
+@lru_cache
+def _wakeups(shards: tuple[int, ...]) -> Select[Any]:
+    return select(wakeups).where(among(wakeups.c.shard, shards)).order_by(wakeups.c.id).limit(LIMIT)
+
+
+@lru_cache
+def _lengths(table: Table, equal: tuple[str, ...]) -> Select[Any]:
+    ours = table.c[0] > bindparam("after"), *(table.c[name] == bindparam(name) for name in equal)
+    return select(func.length(table.c.body)).where(*ours).order_by(table.c[0]).limit(LIMIT)
+
+
+@lru_cache
+def _newest(dialect: str) -> tuple[Select[Any], Rows]:
+    given, its = Rows(dialect, {"topic": Text(), "partition": Text()}), versions.alias()
+    last = select(its.c.offset).where(its.c.topic == given.table.c.topic)
+    # A range and this order leave a planner no other index than that of partitions.
+    last = last.where(its.c.partition.between(given.table.c.partition, given.table.c.partition))
+    last = last.order_by(its.c.partition.desc(), its.c.offset.desc()).limit(1).correlate(given.table)
+    return select(versions).where(versions.c.offset.in_(select(last.scalar_subquery()).select_from(given.table))), given
+
+
+@lru_cache
+def _wake(dialect: str, columns: tuple[str, ...]) -> tuple[Executable, Rows]:
+    condition, given = is_among(interests, dialect, columns)
+    now = bindparam("now", type_=waits.c.due_at.type)
+    asleep = (
+        waits.c.name.in_(select(interests.c.wait).where(condition)),
+        or_(waits.c.due_at.is_(None), waits.c.due_at > now),
+    )
+    return update(waits).where(*asleep).values(due_at=now), given
