@@ -29,6 +29,9 @@ from warrener.values.problems import (
     show,
 )
 from warrener.workflows.children import called_by, composed, in_turn, wrong_params
+from warrener.workflows.data.consumers import read_trigger
+from warrener.workflows.data.links import own_loops
+from warrener.workflows.data.reading import packed_data
 from warrener.workflows.fields import workflow as fields
 from warrener.workflows.fields.outdated import outdated
 from warrener.workflows.fields.params import Param, fill_params
@@ -57,7 +60,7 @@ from warrener.workflows.templates.templates import (
     RUN_FIELDS,
     References,
 )
-from warrener.workflows.time.params import unfit_params
+from warrener.workflows.time.params import misfit_params, unfit_params
 from warrener.workflows.time.reading import read_schedule
 
 T = TypeVar("T")
@@ -153,7 +156,7 @@ class Definition:
         tasks = _parse_tasks(workflow, problems, children, inner if isinstance(inner, dict) else ()) if workflow else ()
         if not accepted:
             try_fixed(tasks, problems)
-            _check_schedule(definition, workflow, problems, is_inner=known is not None)
+            _check_starts(definition, None if told else workflow, problems, is_inner=known is not None)
         problems.extend(_wrong_limits(tasks, children))
         whole = _whole(tasks, children)
         if known is None and whole > MOST_WITHIN and not accepted:
@@ -218,13 +221,20 @@ _read_accepted = Recent(
 )
 
 
-def _check_schedule(
+def _check_starts(
     definition: Mapping[str, Json], workflow: fields.WrittenWorkflow | None, problems: list[Problem], *, is_inner: bool
 ) -> None:
-    if is_inner and "schedule" in definition:
-        problems.append(Problem(("schedule",), "only the outermost workflow has one"))
-    elif (schedule := read_schedule(definition, problems)) is not None and workflow is not None:
+    """Check the schedule and the trigger of a workflow."""
+    if is_inner:
+        outer = (name for name in ("schedule", "on", "datasets") if name in definition)
+        problems.extend(Problem((name,), "only the outermost workflow has one") for name in outer)
+        return
+    if (schedule := read_schedule(definition, problems)) is not None and workflow is not None:
         problems.extend(unfit_params(schedule, workflow.params))
+    if (trigger := read_trigger(definition, problems)) and workflow is not None:
+        problems.extend(misfit_params(trigger["params"], workflow.params, ("on", "params")))
+    if workflow is not None and not problems:
+        problems.extend(own_loops(definition, trigger))
 
 
 def _limits(tasks: Sequence[ParsedTask], children: Mapping[str, Definition]) -> frozenset[Use]:
@@ -355,14 +365,15 @@ def _named(like: ParsedTask, n: int, name: str, edges: Edges) -> ParsedTask:
     """Return a task with its name and needs; it may share its section with others."""
     conditions = {need: condition for need, condition in edges.items() if condition is not None}
     plan = replace(like.plan, n=n, name=name, needs=tuple(edges), conditions=conditions)
-    return ParsedTask(plan, like.asks, like.body, like.when, like.numbers, like.each, like.repeat)
+    return ParsedTask(plan, like.asks, like.body, like.when, like.numbers, like.each, like.repeat, like.data)
 
 
 def _parsed(
     n: int, task: WrittenTask, asked: AskedNames, numbers: Mapping[str, int], problems: list[Problem]
 ) -> ParsedTask:
     section, asks, each = task.section, asked.task, task.for_each
-    plain = task.when is None and each is None and task.repeat is None
+    plain = task.when is None and each is None and task.repeat is None and not task.data
+    data = packed_data(task.data, None if each is None else each.name)
     constant = plain and asks == References() and task.kind not in WITHOUT_WORKERS
     if constant:
         section = section_body(task.kind, section, task.path, problems)
@@ -389,17 +400,19 @@ def _parsed(
         places = {
             "as": task.behind.item, "task": followed, "of": numbers[followed], "first": numbers[task.behind.first],
         }  # fmt: skip
-        return ParsedTask(plan, asks, body=False, when=task.when, numbers=named, each=ForEach(places, References()))
+        return ParsedTask(
+            plan, asks, body=False, when=task.when, numbers=named, each=ForEach(places, References()), data=data
+        )
     found = None
     if each is not None:
         found = ForEach({"as": each.name, **each.model_dump(by_alias=True, exclude_defaults=True)}, asked.items)
     repeat = None if task.repeat is None else task.repeat.packed()
-    return ParsedTask(plan, asks, constant and not _has_templates(task), task.when, named, found, repeat)
+    return ParsedTask(plan, asks, constant and not _has_templates(task), task.when, named, found, repeat, data)
 
 
 def _differs(policy: Policy) -> bool:
     """Tell whether what a task is told may differ from attempt to attempt."""
-    return bool(policy.retry.change) or policy.repeats
+    return bool(policy.retry.change) or policy.repeats or policy.dispatched
 
 
 def _has_templates(task: WrittenTask) -> bool:

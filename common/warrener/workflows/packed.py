@@ -3,6 +3,8 @@
 Three things may be left open: whether the task runs at all (`when`), which case a switch chooses, and templates with
 ends of other tasks. A packed section has the text as it was written and the values that were known at submission. It is
 computed in one go, so a parameter that looks like a template never becomes one.
+
+A task with `data` stays packed. `passed` says how far it has come with that, and `awaited` has what it has waited for.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from warrener.values.problems import Path, Problem, as_written, findings, join, 
 from warrener.workflows.fields.policy import Policy
 from warrener.workflows.sections import LITERAL_FIELDS, SECTIONS
 from warrener.workflows.templates.filters import Budget, Effort, TemplateProblem, as_text
-from warrener.workflows.templates.templates import References, compile_expression, render
+from warrener.workflows.templates.templates import References, compile_expression, render, truth
 from warrener.workflows.terms import read_terms, settled
 
 Ends = Mapping[str, Mapping[str, Json]]
@@ -48,6 +50,8 @@ class Packable(Protocol):
     def asks(self) -> References: ...
     @property
     def numbers(self) -> Mapping[str, int]: ...
+    @property
+    def data(self) -> Mapping[str, Json]: ...
 
 
 def pack(task: Packable, known: Mapping[str, Mapping[str, Json]], **more: Json) -> dict[str, Json]:
@@ -70,6 +74,7 @@ def pack(task: Packable, known: Mapping[str, Mapping[str, Json]], **more: Json) 
         },
         **({"attempt": True} if asks.attempt or plan.policy.retry.change or plan.policy.repeats else {}),
         **({"attempt": True, "so_far": {}} if looks_back else {}),
+        **({"attempt": True, **task.data} if task.data else {}),
         **{name: value for name, value in more.items() if value is not None},
     }
 
@@ -77,7 +82,9 @@ def pack(task: Packable, known: Mapping[str, Mapping[str, Json]], **more: Json) 
 def open_section(packed: Mapping[str, Json], item: Json, *, behind: int | None = None) -> dict[str, Json]:
     """Return the section of an item with its templates open; `behind`: the number of the item that it follows."""
     fields = packed["for_each"]
-    section = {name: value for name, value in packed.items() if name not in ("for_each", "when")}
+    section = {name: value for name, value in packed.items() if name not in ("for_each", "when", "data", "passed")}
+    if "item_data" in section:
+        section["data"] = section.pop("item_data")
     section["item"] = {fields["as"]: item}
     if "when" in fields:
         section["when"] = fields["when"]
@@ -155,6 +162,8 @@ def rendered(
     `changed` are parameters that this attempt has instead of the run's. Raises TaskFailed(TEMPLATE), which names task,
     field and missing value.
     """
+    if "errand" in packed.get("passed", ()):
+        return {"errand": packed["passed"]["errand"]}
     kind, task = Kind(packed["kind"]), packed["task"]
     place: Path = ("tasks", task, kind.value)
     problems: list[Problem] = []
@@ -175,15 +184,11 @@ def context_of(packed: Mapping[str, Json], ends: Ends, item: Mapping[str, Json] 
     known = packed["known"]
     if "so_far" in packed:
         known = {**known, "run": {**known["run"], **packed["so_far"]}}
+    if "awaited" in packed:
+        known = {**known, "awaited": packed["awaited"]}
+    if "tokens" in packed.get("passed", ()):
+        known = {**known, "defer_token": packed["passed"]["tokens"][-1]}
     return {**known, "tasks": ends, **packed.get("item", {}), **item}
-
-
-def truth(text: str, context: Mapping[str, Json], budget: Budget) -> bool:
-    """Compute an expression that must be true or false; raises TemplateProblem."""
-    value = compile_expression(text).render(context, budget)
-    if not isinstance(value, bool):
-        raise TemplateProblem(f"expected true or false, got {show(value)}; write a comparison, such as … > 0")
-    return value
 
 
 def render_section(

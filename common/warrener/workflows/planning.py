@@ -26,9 +26,9 @@ from warrener.values.problems import (
 from warrener.workflows.fields.policy import Policy
 from warrener.workflows.fields.repeat import FIRST
 from warrener.workflows.items import MAX_ITEMS_CHARACTERS, SOURCES, Part, cut, items_of
-from warrener.workflows.packed import pack, render_section, section_body, truth
+from warrener.workflows.packed import pack, render_section, section_body
 from warrener.workflows.templates.filters import Budget, Effort, TemplateProblem
-from warrener.workflows.templates.templates import References, compile_expression
+from warrener.workflows.templates.templates import References, compile_expression, truth
 
 MAX_SECTION_BYTES = 512 * 1024
 """How long a rendered section may be: it must fit into an order, of which a message carries 1 MiB at most."""
@@ -145,6 +145,8 @@ class ParsedTask:
     each: ForEach | None = None
     repeat: Mapping[str, Json] | None = None
     """How often it runs, as `fields.repeat` packs it."""
+    data: Mapping[str, Json] = field(default_factory=dict)
+    """As `data.reading.packed_data` gives it."""
 
 
 def plan_tasks(

@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from warrener.rules.retries import COUNTED
+from warrener.workflows.data.schema import OF_TASKS, OF_WORKFLOWS
 from warrener.workflows.resources import OPTIONS
 from warrener.workflows.sections import PROGRAM_NAME
 
@@ -229,6 +230,7 @@ _TASK: Schema = {
         ],
         "description": "It begins once a person has approved it; or, with fields, the answer is all that it does.",
     },
+    **OF_TASKS,
     "repeat": {
         **_object(
             {
@@ -324,6 +326,7 @@ _TOP: Schema = {
         required=("key",), says="How many runs with the same key go on at once.",
     ),
     "schedule": _object(_SCHEDULE, says="When it runs, once it is deployed.") | {"type": ["object", "string"]},
+    **OF_WORKFLOWS,
     "calendars": _map(_SOME, "Days by a name, for the except of the schedule."),
     "defaults": _object(_GENERAL, says="The defaults of all tasks."),
     "finally": {

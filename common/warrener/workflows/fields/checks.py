@@ -6,15 +6,15 @@ import re
 from collections.abc import Mapping
 from typing import NamedTuple, TypeVar
 
-from pydantic import BaseModel, ConfigDict, ValidationError
+from pydantic import BaseModel, ValidationError
 
 from warrener.values.json_text import Json
 from warrener.values.problems import Path, Problem, findings
 from warrener.workflows.sections import OPEN
 
 NOT_BUILT = {
-    "workflow": ("datasets", "target", "awaits"),
-    "task": ("datasets", "produces", "pool", "wait", "gang", "preemptible", "awaits", "cache"),
+    "workflow": ("target",),
+    "task": ("pool", "wait", "gang", "preemptible"),
     "env": ("image", "modules", "conda", "packages", "requirements_file"),
     "stage": (),
     "job": ("container", "containers", "image", "conda", "modules", "user"),
@@ -31,7 +31,7 @@ _ELSEWHERE = {
     ),
     "task": {
         "target": "into the job: job: {target: hpc, …}",
-        **dict.fromkeys(("concurrency", "schedule"), "at the top, beside tasks:"),
+        **dict.fromkeys(("concurrency", "schedule", "datasets"), "at the top, beside tasks:"),
     },
     "job": {"site": "into the task, beside job:"},
     "env": {"site": "into the task, beside env:"},
@@ -45,12 +45,6 @@ class NameRule(NamedTuple):
 
     pattern: re.Pattern[str]
     rule: str
-
-
-class Written(BaseModel):
-    """Fields that a person writes: an unknown one is an error."""
-
-    model_config = ConfigDict(frozen=True, extra="forbid")
 
 
 def check_fields(model: type[M], fields: Mapping[str, Json], path: Path, problems: list[Problem]) -> M | None:

@@ -10,8 +10,9 @@ from pydantic import AfterValidator, Field, TypeAdapter, ValidationError
 from warrener.rules.maps import MOST_ITEMS
 from warrener.values.json_text import Json
 from warrener.values.problems import Path, Problem
-from warrener.workflows.fields.checks import Written, check_fields, without_not_built
+from warrener.workflows.fields.checks import check_fields, without_not_built
 from warrener.workflows.sections import UNRENDERED, RelativePath
+from warrener.workflows.written import Written
 
 _PATH = TypeAdapter(RelativePath)
 _PERCENT = re.compile(r"(?:100|[0-9]{1,2})(?:\.[0-9]{1,3})?%")

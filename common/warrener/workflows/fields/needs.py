@@ -9,7 +9,8 @@ from pydantic import BeforeValidator, Field
 from warrener.rules.joins import CASE, EACH
 from warrener.values.json_text import Json
 from warrener.values.problems import ENOUGH, Path, Problem, show
-from warrener.workflows.fields.checks import Written, check_fields, without_not_built
+from warrener.workflows.fields.checks import check_fields, without_not_built
+from warrener.workflows.written import Written
 
 
 class Needed(NamedTuple):

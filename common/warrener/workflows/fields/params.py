@@ -20,7 +20,7 @@ from warrener.errors import InvalidWorkflow
 from warrener.values.json_text import Json, compact
 from warrener.values.problems import ENOUGH, Path, Problem, not_json, printable, sentences, show
 from warrener.values.secrets import is_reference
-from warrener.workflows.fields.checks import NameRule, Written, check_fields, check_name
+from warrener.workflows.fields.checks import NameRule, check_fields, check_name
 from warrener.workflows.fields.patterns import (
     MAX_MATCHED,
     MAX_WRITTEN_OUT,
@@ -29,6 +29,7 @@ from warrener.workflows.fields.patterns import (
     matches,
     written_out,
 )
+from warrener.workflows.written import Written
 
 _PARAM_NAME = NameRule(
     re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}"),

@@ -9,8 +9,8 @@ from pydantic import AfterValidator, BeforeValidator, ConfigDict, Field, model_v
 
 from warrener.values.json_text import Json
 from warrener.values.problems import show
-from warrener.workflows.fields.checks import Written
 from warrener.workflows.templates.requirements import requirement
+from warrener.workflows.written import Written
 
 MOST = 16
 """The most requirements of a task, and the most preferences."""

@@ -7,6 +7,7 @@ from typing import Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
+from warrener.rules.data.urgency import Urgency
 from warrener.rules.joins import Join
 from warrener.rules.retries import PositiveDuration, Retry
 from warrener.workflows.fields.placement import Prefer, Requires, Spread, Togetherness
@@ -15,6 +16,8 @@ OnLost = Literal["retry", "hold", "fail"]
 Within = Literal["path", "fifo", "lifo"]
 GraceFrom = Literal["ready", "run", "logical"]
 OnSiteLost = Literal["wait", "remake", "fail"]
+APPROVED = "approved"
+"""The cause that a task has for a moment, between a person's answer and its line."""
 
 
 class AbortOn(BaseModel):
@@ -103,6 +106,10 @@ class Policy(BaseModel):
     prefer: Prefer = ()
     spread: Spread | None = None
     together: Togetherness | None = None
+    dispatched: bool = False
+    """Whether it awaits, produces, defers or is cached."""
+    own: Urgency | None = None
+    """Its own urgency, while it has a loan."""
 
     @property
     def waits(self) -> bool:
@@ -112,7 +119,7 @@ class Policy(BaseModel):
 
 _Word = Literal[
     "allow_failure", "recovers", "closes", "decides", "groups", "abort_on", "cleans", "cleaned", "outdated", "undoes",
-    "outlives", "repeats", "continue_exit", "adds", "portable", "together",
+    "outlives", "repeats", "continue_exit", "adds", "portable", "together", "dispatched",
 ]  # fmt: skip
 
 

@@ -7,7 +7,7 @@ from datetime import timedelta
 from pydantic import Field
 
 from warrener.rules.retries import Duration
-from warrener.workflows.fields.checks import Written
+from warrener.workflows.written import Written
 
 FIRST = {"iteration": 1, "former": None}
 """The further names of a task with `repeat`, in its first iteration; `former` is the output of the one before."""

@@ -19,7 +19,6 @@ from warrener.rules.time.deadlines import check_wall_time
 from warrener.values.json_text import Json
 from warrener.values.problems import Path, printable, show
 from warrener.workflows.fields.chains import Behind
-from warrener.workflows.fields.checks import Written
 from warrener.workflows.fields.for_each import ForEachFields
 from warrener.workflows.fields.needs import Needed
 from warrener.workflows.fields.placement import Prefer, Requires, Spread, Togetherness
@@ -27,6 +26,7 @@ from warrener.workflows.fields.policy import AbortOn, Approve, GraceFrom, OnLost
 from warrener.workflows.fields.repeat import Repeat
 from warrener.workflows.templates.grammar import OPEN
 from warrener.workflows.templates.templates import compile_template
+from warrener.workflows.written import Written
 
 
 def _limits(value: Json) -> tuple[Use, ...]:
@@ -150,6 +150,10 @@ class TaskFields(Defaults):
     recovers: bool = Field(default=False, strict=True)
     allow_failure: bool = Field(default=False, strict=True)
     for_each: Any = None
+    awaits: Any = None
+    produces: Any = None
+    cache: Any = None
+    defer: Any = None
     delay: Duration | None = None
     approve: Approval = None
     abort_on: AbortOn | None = None
@@ -198,6 +202,8 @@ class WrittenTask:
     """Those of `priority` and `retry` that somebody wrote: a class leaves them alone."""
     open_limits: tuple[Use, ...] = ()
     """Its limits whose names have templates; the others are in `lane`."""
+    data: dict[str, Json] = field(default_factory=dict)
+    """As `warrener.workflows.data.reading` has it."""
 
     @property
     def place(self) -> Path:

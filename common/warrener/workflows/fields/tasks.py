@@ -14,6 +14,7 @@ from warrener.rules.joins import EACH, Join
 from warrener.rules.limits import written
 from warrener.values.json_text import Json
 from warrener.values.problems import ENOUGH, Path, Problem, meant, printable, show
+from warrener.workflows.data.reading import read_data, with_data
 from warrener.workflows.fields.chains import First, behind
 from warrener.workflows.fields.checks import NameRule, check_fields, check_name, without_not_built
 from warrener.workflows.fields.for_each import ForEachFields, read_for_each
@@ -136,6 +137,8 @@ class TaskReader:
         section = sections.read(kind, fields[kind], (*path, kind.value)) if kind else None
         if task is None or kind is None or section is None:
             return None
+        data = read_data(fields, kind, path, self.problems)
+        section = with_data(section, kind, data)
         sections.check_growth(task, section, fields.get("retry"), path)
         if kind is Kind.JOB and "resources" in section:
             section, task = sections.with_time(section, task, path, says_timeout="timeout" in fields)
@@ -149,8 +152,8 @@ class TaskReader:
             says = f"there is no group '{task.group[:80]}' in groups:"
             self.problems.append(Problem((*path, "group"), says, task.group, self.groups))
         groups = tuple(group for group in ("", task.group) if group in self.groups)
-        unbounded = None if task.group in groups else task.group
-        policy = _policy(task, section, closes=closes).model_copy(update={"groups": groups, "group": unbounded})
+        more = {"groups": groups, "group": None if task.group in groups else task.group, "dispatched": bool(data)}
+        policy = _policy(task, section, closes=closes).model_copy(update=more)
         when = None if task.when is True else str(task.when).lower() if task.when is False else task.when
         each = None if task.for_each is None else read_for_each(task.for_each, (*path, "for_each"), self.problems)
         self.problems.extend(Problem((*path, field), says) for field, says in _clashes(task, kind, closes=closes))
@@ -158,7 +161,7 @@ class TaskReader:
         named = None if of is None else of.of
         return WrittenTask(
             name, kind, lane, section, (), task.priority, task.weight, policy, when, each, named, task.repeat,
-            said=frozenset(task.model_fields_set & {"priority", "retry"}),
+            said=frozenset(task.model_fields_set & {"priority", "retry"}), data=data,
             open_limits=tuple(use for use in task.limits if OPEN in use.name),
         )  # fmt: skip
 
@@ -184,6 +187,8 @@ class TaskReader:
         has = f"has {' and '.join(found)}" if found else "does not say what it does"
         if not found and "approve" in fields:
             has += "; say approve on the task that has to wait, or ask for values with approve: {fields: …}"
+        elif not found and "awaits" in fields:
+            has += "; say awaits on the task that has to wait"
         self.problems.append(Problem(path, f"a task has exactly one of {', '.join(_KINDS)}; this one {has}"))
         return None
 

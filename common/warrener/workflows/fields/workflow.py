@@ -14,11 +14,15 @@ from pydantic import AfterValidator, Field
 
 from warrener.values.json_text import Json
 from warrener.values.problems import Problem, printable
-from warrener.workflows.fields.checks import NameRule, Written, check_fields, check_name, without_not_built
+from warrener.workflows.data.awaits import TopicName
+from warrener.workflows.data.consumers import DatasetFields
+from warrener.workflows.data.reading import read_awaits
+from warrener.workflows.fields.checks import NameRule, check_fields, check_name, without_not_built
 from warrener.workflows.fields.params import Param, read_params
 from warrener.workflows.fields.sites import with_sites
 from warrener.workflows.fields.task_fields import ClassName, SiteName, WrittenTask, check_early
 from warrener.workflows.fields.tasks import TaskReader, read_defaults
+from warrener.workflows.written import Written
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -72,6 +76,9 @@ class WorkflowTop(Written):
     task_class: ClassName = Field(default="", alias="class")
     concurrency: Concurrency | None = None
     schedule: Any = None
+    on: Any = None
+    awaits: Any = None
+    datasets: dict[TopicName, DatasetFields] = Field(default={}, max_length=100)
     calendars: dict[str, Any] = Field(default={})
     defaults: dict[str, Any] = Field(default={})
     tasks: dict[str, Any]
@@ -117,6 +124,8 @@ def read(definition: Mapping[str, Json], problems: list[Problem]) -> WrittenWork
     defaults = read_defaults(({"class": header.task_class} if header.task_class else {}) | header.defaults, problems)
     reader = TaskReader(defaults, header.tasks, problems, frozenset(header.closing), groups)
     tasks = with_sites(tuple(reader.read(name) for name in header.tasks), header.site, header.tasks, problems)
+    if awaits := read_awaits(header.awaits, (), problems):
+        tasks = tuple(_awaiting(task, awaits) for task in tasks)
     if isinstance(header.schedule, dict) and isinstance(zone := header.schedule.get("zone"), str):
         tasks = tuple(_in_zone(task, zone) for task in tasks)
     if sum(task.policy.adds for task in tasks) > MAX_ADDING:
@@ -131,8 +140,20 @@ def read(definition: Mapping[str, Json], problems: list[Problem]) -> WrittenWork
     )
 
 
+def _awaiting(task: WrittenTask, awaits: list[Json]) -> WrittenTask:
+    """Give a first task the conditions of its workflow, behind its own."""
+    if task.needs or task.policy.closes or task.of is not None:
+        return task
+    data = {**task.data, "awaits": [*task.data.get("awaits", ()), *awaits]}
+    return replace(
+        task, section=dict(task.section), data=data, policy=task.policy.model_copy(update={"dispatched": True})
+    )
+
+
 def _in_zone(task: WrittenTask, zone: str) -> WrittenTask:
-    """Give the wall time of a deadline the zone of the schedule, unless it has its own."""
+    """Give windows, and the wall time of a deadline, the zone of the schedule, unless they have their own."""
+    if "awaits" in task.data:
+        task = replace(task, data={**task.data, "awaits": [{"zone": zone, **one} for one in task.data["awaits"]]})
     wall = task.policy.deadline_at
     if wall is None or " " in wall:
         return task

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 from warrener.kinds import Kind
 from warrener.values.json_text import Json
 from warrener.values.problems import ENOUGH, Path, Problem, printable
+from warrener.workflows.data.reading import texts_of
 from warrener.workflows.fields import workflow as fields
 from warrener.workflows.fields.params import Param, misplaced_secrets, param_problems
 from warrener.workflows.fields.repeat import FIRST
@@ -44,34 +45,40 @@ def asked_by(
     task: WrittenTask, workflow: fields.WrittenWorkflow, numbers: Mapping[str, int], problems: list[Problem]
 ) -> AskedNames:
     """Return the names in the templates and expressions of a task; wrong ones become problems."""
-    templates = template_texts(task.kind, task.section, task.path)
-    texts: list[_Text] = [(path, text, compile_template) for path, text in templates if "{" in text]
-    texts += [(path, text, compile_expression) for path, text in _expressions(task)]
     each = task.for_each
-    if task.repeat is not None:
-        found = _names_in(texts, workflow, numbers, problems, *FIRST)
-        until = task.repeat.until
-        if until is not None:
-            last: list[_Text] = [((*task.place, "repeat", "until"), until, compile_expression)]
-            found |= _names_in(last, workflow, numbers, problems, *FIRST, "output")
-        problems.extend(_wrong_changes(task, found, workflow.params))
-        return AskedNames(found)
+    own = (*FIRST,) if task.repeat is not None else () if each is None else (each.name,)
+    found = References()
+    for some, more in _texts_of(task):
+        found |= _names_in(some, workflow, numbers, problems, *own, *more)
+    problems.extend(_wrong_changes(task, found, workflow.params))
+    if "cache" in task.data and (found.attempt or task.policy.retry.change):
+        says = "its text differs from attempt to attempt, and its key cannot; leave out attempt and retry.change"
+        problems.append(Problem((*task.place, "cache"), says))
     if each is None:
-        found = _names_in(texts, workflow, numbers, problems)
-        problems.extend(_wrong_changes(task, found, workflow.params))
         return AskedNames(found)
-    if each.key is not None:
-        texts.append(((*task.place, "for_each", "key"), each.key, compile_expression))
     place = (*task.place, "for_each")
     sources = [((*place, "over"), each.over), *(((*place, "matrix", name), one) for name, one in each.matrix.items())]
     items: list[_Text] = [(path, text, compile_expression) for path, text in sources if isinstance(text, str)]
     items += [((*place, field), file, compile_template) for field, file in each.files.items()]
-    found = _names_in(texts, workflow, numbers, problems, each.name)
-    problems.extend(_wrong_changes(task, found, workflow.params))
     return AskedNames(found, _names_in(items, workflow, numbers, problems))
 
 
 _Text = tuple[Path, str, Callable[[str], Template]]
+
+
+def _texts_of(task: WrittenTask) -> Iterator[tuple[Sequence[_Text], Sequence[str]]]:
+    """Yield the templates and expressions of a task, with the names that only these know."""
+    templates = template_texts(task.kind, task.section, task.path)
+    late = [name for field, name in (("awaits", "awaited"), ("defer", "defer_token")) if field in task.data]
+    yield [(path, text, compile_template) for path, text in templates if "{" in text], late
+    for path, text in _expressions(task):
+        yield [(path, text, compile_expression)], () if path[2] == "when" else late
+    if task.repeat is not None and task.repeat.until is not None:
+        yield [((*task.place, "repeat", "until"), task.repeat.until, compile_expression)], ["output"]
+    if task.for_each is not None and task.for_each.key is not None:
+        yield [((*task.place, "for_each", "key"), task.for_each.key, compile_expression)], ()
+    for one in texts_of(task.data):
+        yield [((*task.place, *one.path), one.text, one.compiled)], one.names
 
 
 def _names_in(

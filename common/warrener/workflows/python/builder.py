@@ -69,6 +69,10 @@ class Task:
     for_each: Mapping[str, Any] | Iterable[Any] | Reference | str | None = None
     delay: timedelta | float | str | None = None
     approve: Mapping[str, Any] | bool | None = None
+    awaits: Iterable[Mapping[str, Any]] | Mapping[str, Any] | None = None
+    produces: Iterable[Mapping[str, Any] | str] | Mapping[str, Any] | str | None = None
+    cache: Mapping[str, Any] | bool | None = None
+    defer: Mapping[str, Any] | bool | None = None
     adds: bool | None = None
     added_by: str | None = None
     repeat: Mapping[str, Any] | None = None
@@ -201,6 +205,9 @@ class Workflow:
         task_class: str | None = None,
         concurrency: Mapping[str, Any] | None = None,
         schedule: Mapping[str, Any] | str | None = None,
+        on: Mapping[str, Any] | None = None,
+        awaits: Iterable[Mapping[str, Any]] | Mapping[str, Any] | None = None,
+        datasets: Mapping[str, Any] | None = None,
         calendars: Mapping[str, Any] | None = None,
     ) -> None:
         self.name = name
@@ -214,7 +221,8 @@ class Workflow:
         """The number of a task's attempt, from 1."""
         self._top = {"workflow": name, "version": version, "description": description, "params": params, "site": site,
                      "on_failure": on_failure, "max_parallel": max_parallel, "groups": groups, "class": task_class,
-                     "concurrency": concurrency, "schedule": schedule, "calendars": calendars}  # fmt: skip
+                     "concurrency": concurrency, "schedule": schedule, "calendars": calendars, "on": on,
+                     "awaits": awaits, "datasets": datasets}  # fmt: skip
         self._defaults = defaults
         self._tasks: dict[str, Task] = {}
         self._closing: list[Task] = []

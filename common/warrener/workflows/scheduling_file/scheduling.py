@@ -20,11 +20,12 @@ from warrener.rules.shares import OTHERS
 from warrener.store import Transaction
 from warrener.values.json_text import Json, compact
 from warrener.values.problems import Path, Problem, dotted, in_order, meant, not_json, printable, sentences, show
-from warrener.workflows.fields.checks import Written, check_fields
+from warrener.workflows.fields.checks import check_fields
 from warrener.workflows.fields.policy import Within
 from warrener.workflows.fields.task_fields import ClassName, Limits
 from warrener.workflows.templates.grammar import OPEN
 from warrener.workflows.templates.requirements import requirement
+from warrener.workflows.written import Written
 
 MAX_BYTES = 1024 * 1024
 DEFAULT_CLASS = "default"

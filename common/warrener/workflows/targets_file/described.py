@@ -31,9 +31,10 @@ from warrener.lanes import HERE, is_target_name
 from warrener.store import Transaction
 from warrener.values.json_text import Json, compact
 from warrener.values.problems import Path, Problem, dotted, in_order, not_json, printable, sentences, show
-from warrener.workflows.fields.checks import NameRule, Written, check_fields, check_name
+from warrener.workflows.fields.checks import NameRule, check_fields, check_name
 from warrener.workflows.resources import AskedResources, check_option
 from warrener.workflows.sections import PROGRAM_NAME
+from warrener.workflows.written import Written
 
 MAX_BYTES = 256 * 1024
 """The longest targets file, as JSON."""

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 from jinja2 import nodes
 
 from warrener.runs import SoFar
-from warrener.values.problems import ENOUGH, Path, Problem, join, meant
+from warrener.values.problems import ENOUGH, Path, Problem, join, meant, show
 from warrener.workflows.recent import Recent
 from warrener.workflows.templates.expressions import RULES, TESTS, constant, value_of
 from warrener.workflows.templates.filters import FILTERS, Budget, TemplateProblem, as_text, date_format, weigh
@@ -57,8 +57,8 @@ class References:
 
     @property
     def later(self) -> bool:
-        """Whether a value is known only once other tasks have ended."""
-        return bool(self.tasks or self.so_far)
+        """Whether a value is known only once other tasks have ended, or the task begins."""
+        return bool(self.tasks or self.so_far) or not self.names.isdisjoint(("awaited", "defer_token"))
 
     def __or__(self, other: References) -> References:
         return References(
@@ -104,6 +104,14 @@ def compile_expression(text: str) -> Template:
     if len(template.pieces) != 1 or isinstance(template.pieces[0], str):
         raise TemplateProblem("expected one expression, such as params.year > 2000, without any text around it")
     return template
+
+
+def truth(text: str, context: Mapping[str, Json], budget: Budget) -> bool:
+    """Compute an expression that must be true or false; raises TemplateProblem."""
+    value = compile_expression(text).render(context, budget)
+    if not isinstance(value, bool):
+        raise TemplateProblem(f"expected true or false, got {show(value)}; write a comparison, such as … > 0")
+    return value
 
 
 def _compile(text: str) -> Template:

@@ -10,17 +10,12 @@ from pydantic import AfterValidator, BeforeValidator, Field
 from warrener.rules.retries import Duration, PositiveDuration
 from warrener.rules.time.cron import DayFields
 from warrener.rules.time.schedule import Misfire, Overlap
-from warrener.values.json_text import Json
-from warrener.workflows.fields.checks import Written
+from warrener.workflows.written import Written, listed
 
 MOST_CRONS = 20
 MOST_DATES = 1_000
 OF_RUNS = frozenset({"misfire", "late", "catch_up", "overlap", "jitter", "params"})
 """The fields that leave the logical times as they are."""
-
-
-def _listed(value: Json) -> Json:
-    return value if isinstance(value, (list, tuple)) else [value]
 
 
 def _whole_seconds(length: timedelta) -> timedelta:
@@ -29,7 +24,7 @@ def _whole_seconds(length: timedelta) -> timedelta:
     return length
 
 
-_Texts = Annotated[tuple[Annotated[str, Field(max_length=300)], ...], BeforeValidator(_listed)]
+_Texts = Annotated[tuple[Annotated[str, Field(max_length=300)], ...], BeforeValidator(listed)]
 _Seconds = Annotated[PositiveDuration, AfterValidator(_whole_seconds)]
 
 

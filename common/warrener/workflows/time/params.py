@@ -35,21 +35,24 @@ def params_at(schedule: Schedule, logical: datetime, work: Effort) -> dict[str, 
     return params
 
 
+def misfit_params(given: Mapping[str, Json], specs: Mapping[str, Param], path: Path) -> Iterator[Problem]:
+    """Yield the problems of parameters, whatever their templates will give."""
+    for name, spec in specs.items():
+        if spec.required and name not in given:
+            yield Problem(path, f"the parameter {name} is required; give it here, as {name}: VALUE")
+    for name, value in given.items():
+        if name not in specs:
+            yield Problem((*path, name), "the workflow has no such parameter", name, specs)
+        elif not any(OPEN in text for _, text in texts(value, ())):
+            yield from param_problems(specs[name], value, (*path, name))
+
+
 def unfit_params(schedule: Schedule, specs: Mapping[str, Param]) -> Iterator[Problem]:
     """Yield the problems that the parameters would have at every fire."""
-    for name, spec in specs.items():
-        if spec.required and name not in schedule.params:
-            yield Problem(_PLACE, f"the parameter {name} is required; give it here, as {name}: VALUE")
-    for name, value in schedule.params.items():
-        place = (*_PLACE, name)
-        templates = [(path, text) for path, text in texts(value, place) if OPEN in text]
-        if name not in specs:
-            yield Problem(place, "the workflow has no such parameter", name, specs)
-        elif not templates:
-            yield from param_problems(specs[name], value, place)
-        for path, text in templates:
-            try:
-                if compile_template(text).asks | _KNOWN != _KNOWN:
-                    yield Problem(path, "the templates of a schedule know only logical, previous and next")
-            except TemplateProblem as problem:
-                yield Problem(path, str(problem))
+    yield from misfit_params(schedule.params, specs, _PLACE)
+    for path, text in texts(schedule.params, _PLACE):
+        try:
+            if OPEN in text and compile_template(text).asks | _KNOWN != _KNOWN:
+                yield Problem(path, "the templates of a schedule know only logical, previous and next")
+        except TemplateProblem as problem:
+            yield Problem(path, str(problem))

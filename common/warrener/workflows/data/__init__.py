@@ -1,0 +1,1 @@
+"""The words for data and events: `awaits`, `produces`, `cache`, `defer`, triggers and sources."""

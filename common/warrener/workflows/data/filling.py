@@ -1,0 +1,128 @@
+"""The data of a task with its templates filled in: conditions, products, and the key of the cache."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from datetime import datetime
+
+from warrener.errors import Cause, TaskFailed
+from warrener.rules.data.partitions import check_path
+from warrener.rules.time.windows import read_window
+from warrener.store.runs import RunRow
+from warrener.values.json_text import Json, compact
+from warrener.values.problems import show
+from warrener.values.zones import YEARS, zone_of
+from warrener.workflows.data.awaits import SELF, TEMPLATES, sort_of
+from warrener.workflows.templates.filters import Budget, Effort, as_text
+from warrener.workflows.templates.templates import Template, compile_expression, compile_template, truth
+
+Context = Mapping[str, Json]
+_LONGEST = {"key": 200, "digest": 200}
+_LONGEST_TEXT, _LONGEST_CONDITIONS = 2_000, 256 * 1024
+_A_PATH = 5_000
+_TERMS = ("resources", "options", "checkpoint", "once")
+"""The fields of a section that do not change its result."""
+
+
+@contextmanager
+def placed(place: str) -> Iterator[None]:
+    """Turn the problem of a template, or of its value, into TaskFailed(TEMPLATE) with its place."""
+    try:
+        yield
+    except ValueError as problem:
+        raise TaskFailed(Cause.TEMPLATE, f"{place}: {problem}") from problem
+
+
+def text_of(template: Template, context: Context, budget: Budget, field: str) -> str:
+    """Compute a template that gives a short line of text; raises ValueError."""
+    value, most = template.render(context, budget), _LONGEST.get(field, _LONGEST_TEXT)
+    if value is None or len(text := as_text(value, budget)) > most or not text.isprintable():
+        raise ValueError(f"expected a line of at most {most:,} characters, got {show(value)}")
+    return check_path(text) if field == "dataset" else text
+
+
+def conditions_of(awaits: Json, context: Context, run: RunRow, work: Effort) -> list[Json]:
+    """Return conditions as the dispatcher takes them; raises TaskFailed(TEMPLATE)."""
+    found, budget = [], Budget(work=work)
+    for n, one in enumerate(awaits):
+        with placed(f"awaits[{n}].{sort_of(one)}"):
+            found.append({"sort": sort_of(one), **one, **_filled(one, context, run, budget)})
+    if len(compact(found)) > _LONGEST_CONDITIONS:
+        raise TaskFailed(Cause.TEMPLATE, f"awaits: with their values they exceed {_LONGEST_CONDITIONS:,} characters")
+    return found
+
+
+def _filled(one: Json, context: Context, run: RunRow, budget: Budget) -> dict[str, Json]:
+    if "workflow" in one:
+        workflow, window = run.workflow if one["workflow"] == SELF else one["workflow"], read_window(one["runs"])
+        ends = (_time(run),) * 2 if window.counts_runs else window.interval(_time(run), zone_of(one.get("zone", "UTC")))
+        if workflow == run.workflow:  # a run waits only for those before it
+            ends = ends[0], min(ends[1], _time(run))
+        return {"workflow": workflow, "is_own": workflow == run.workflow, "interval": [end.isoformat() for end in ends]}
+    if "dataset" in one:
+        template, steps = compile_template(one["dataset"]), _steps(one, run)
+        budget.work.take(_A_PATH * len(steps))
+        paths = [*dict.fromkeys(text_of(template, {**context, **step}, budget, "dataset") for step in steps)]
+        if one.get("at_least", 0) > len(paths):
+            raise ValueError(f"it can never be met: at_least is {one['at_least']}, and there are {len(paths)}")
+        return {"dataset": paths}
+    filled: dict[str, Json] = {
+        at: text_of(compile_template(one[at]), context, budget, at) for at in TEMPLATES if at in one
+    }
+    if "match" in one:
+        asks = compile_expression(one["match"]).asks
+        filled["known"] = {
+            **context,
+            "tasks": {name: end for name, end in context["tasks"].items() if name in asks.tasks},
+        }
+    return filled
+
+
+def _time(run: RunRow) -> datetime:
+    if (time := run.logical_time or run.accepted_at).year not in YEARS:
+        raise ValueError(f"windows know the years {YEARS[0]} to {YEARS[-1]}, and the logical time is of {time.year}")
+    return time
+
+
+def _steps(one: Json, run: RunRow) -> list[Context]:
+    """Return the name that the template of a data set has for each partition of its window."""
+    zone = zone_of(one.get("zone", "UTC"))
+    if "days" in one:
+        return [{"day": day.isoformat()} for day in read_window(one["days"]).days(_time(run), zone)[:: one["step"]]]
+    if "times" not in one:
+        return [{}]
+    window = read_window(one["times"])
+    begins, ends = window.interval(_time(run), zone)
+    times = (begins + (ends - begins) // window.size * n for n in range(0, window.size, one["step"]))
+    return [{"time": time.astimezone(zone).isoformat()} for time in times]
+
+
+def product_of(one: Json, context: Context, budget: Budget, place: str) -> dict[str, Json]:
+    """Return the fields of an announcement; raises TaskFailed(TEMPLATE)."""
+    found: dict[str, Json] = {"checks": {}}
+    for field in ("dataset", "digest", "uri"):
+        with placed(f"{place}.{field}"):
+            found[field] = text_of(compile_template(one[field]), context, budget, field) if field in one else ""
+    for field, otherwise in (("warn", "warned"), ("checks", "failed")):
+        for name, text in one[field].items():
+            with placed(f"{place}.{field}.{name}"):
+                found["checks"][name] = "passed" if truth(text, context, budget) else otherwise
+    return found
+
+
+def cache_key(cache: Json, body: Context, context: Context, run: RunRow, inputs: str | None) -> str:
+    """Return the key of some work; `inputs` is the digest of its files. Raises TaskFailed(TEMPLATE)."""
+    work: Json = {name: value for name, value in body.items() if name not in _TERMS}
+    if "environment" in work:
+        work["environment"] = work["environment"]["digest"]
+    work = [work, inputs, context.get("awaited")]
+    if cache["key"] != "auto":
+        with placed("cache.key"):
+            if not (key := text_of(compile_template(cache["key"]), context, Budget(), "text")):
+                raise ValueError("it is empty, and work that has nothing alike would share it")
+            work = [key, body.get("outputs")]
+    named = [run.project, cache["scope"], getattr(run, cache["scope"]), cache["version"], work]
+    return hashlib.sha256(json.dumps(named, sort_keys=True).encode()).hexdigest()
