@@ -23,6 +23,7 @@ if TYPE_CHECKING:
         NotFound,
         Overloaded,
         Refused,
+        TargetDown,
         TaskFailed,
         Unavailable,
         WarrenerError,
@@ -33,8 +34,8 @@ if TYPE_CHECKING:
 
 __all__ = [
     "AsyncClient", "Client", "Conflict", "GatewayUnavailable", "InvalidSettings", "InvalidWorkflow", "NotFound",
-    "Overloaded", "Refused", "RunAsked", "Task", "TaskFailed", "Unavailable", "WarrenerError", "Worker", "Workflow",
-    "last_progress", "progress",
+    "Overloaded", "Refused", "RunAsked", "TargetDown", "Task", "TaskFailed", "Unavailable", "WarrenerError", "Worker",
+    "Workflow", "last_progress", "progress",
 ]  # fmt: skip
 
 _HOMES = {
@@ -48,7 +49,7 @@ _HOMES = {
     **dict.fromkeys(
         (
             "Conflict", "GatewayUnavailable", "InvalidSettings", "InvalidWorkflow", "NotFound", "Overloaded", "Refused",
-            "TaskFailed", "Unavailable", "WarrenerError",
+            "TargetDown", "TaskFailed", "Unavailable", "WarrenerError",
         ),
         "warrener.errors",
     ),

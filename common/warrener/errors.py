@@ -147,6 +147,7 @@ class Cause(StrEnum):
     BEFORE = "before"  # the command before the main one failed
     AFTER = "after"  # the command after the main one failed
     LOST = "lost"  # its worker died or stopped answering
+    TARGET_DOWN = "target_down"  # its target refused, timed out or broke: it counts for the circuit, and costs no retry
     POISON = "poison"  # three lives of workers ended while they did it: it is not tried again by itself
     REFUSED = "refused"  # the worker must not or cannot do this (unknown function, path outside its roots)
     CANCELLED = "cancelled"  # stopped on request
@@ -198,3 +199,10 @@ _PLAIN = (
 def in_short(error: BaseException) -> str:
     """Return the text of an error, or its name if it has none."""
     return str(error) or type(error).__name__
+
+
+class TargetDown(TaskFailed):
+    """The service behind a task cannot be used now. The task waits for its circuit, and spends no retry."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(Cause.TARGET_DOWN, message)

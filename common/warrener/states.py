@@ -90,6 +90,7 @@ MOVES: dict[tuple[State, Move], State] = {
     (S.RUNNING, M.PLACE_ANEW): S.READY,
     (S.RUNNING, M.RETRY): S.WAITING,
     (S.RUNNING, M.REPEAT): S.WAITING,
+    (S.RUNNING, M.DEFER): S.DEFERRED,  # its program has left its end to an answer
     (S.RUNNING, M.SUCCEED): S.SUCCEEDED,
     (S.RUNNING, M.FAIL): S.FAILED,
     (S.RUNNING, M.CANCEL): S.CANCELLING,
@@ -97,6 +98,7 @@ MOVES: dict[tuple[State, Move], State] = {
     (S.UNREACHABLE, M.PLACE_ANEW): S.READY,
     (S.UNREACHABLE, M.RETRY): S.WAITING,
     (S.UNREACHABLE, M.REPEAT): S.WAITING,
+    (S.UNREACHABLE, M.DEFER): S.DEFERRED,
     (S.UNREACHABLE, M.SUCCEED): S.SUCCEEDED,
     (S.UNREACHABLE, M.FAIL): S.FAILED,
     (S.UNREACHABLE, M.CANCEL): S.CANCELLING,
@@ -107,6 +109,7 @@ MOVES: dict[tuple[State, Move], State] = {
     (S.DEFERRED, M.RETRY): S.WAITING,
     (S.DEFERRED, M.CANCEL): S.CANCELLED,
     (S.CANCELLING, M.SUCCEED): S.SUCCEEDED,  # it was done before the kill
+    (S.CANCELLING, M.DEFER): S.DEFERRED,  # it has launched a job, which has to be killed
     (S.CANCELLING, M.CONFIRM_CANCEL): S.CANCELLED,
     (S.FAILED, M.REOPEN): S.WAITING,
     (S.CANCELLED, M.REOPEN): S.WAITING,

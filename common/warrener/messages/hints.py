@@ -35,6 +35,8 @@ class Wake(Body):
     MOST_BYTES = 64 * 1024
     kind: Literal["wake/1"] = "wake/1"
     shards: list[Annotated[int, Field(ge=0, le=MAX_SHARDS - 1)]] = Field(max_length=MAX_SHARDS)
+    dispatch: bool = False
+    """Whether the news is from the dispatcher, or for it."""
 
 
 _Amount = Annotated[int, Field(ge=0, le=2**50)]

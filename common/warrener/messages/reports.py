@@ -65,6 +65,8 @@ class Report(AttemptPart):
     """The part of the attempt that failed. `cause` is `exit` then: schedulers of an earlier release know no other."""
     out_of_memory: bool = False
     """Whether `exit` is really `oom`, a cause that schedulers of an earlier release would not read."""
+    target_down: bool = False
+    """The same for `target_down`."""
     used: Used | None = None
     progress: Progress | None = None
     begun: bool = True

@@ -1,12 +1,14 @@
 """The names of exchanges, queues and routing keys; the public AMQP contract rests on them.
 
+warrener.in       direct  <source>                                → ingest.<source>
 warrener.orders   direct  <kind> | call.<app> | worker.<worker>   → orders.<the same>
 warrener.reports  direct  <shard> | submissions | answers.<worker> → reports.<shard>, submissions, answers.<worker>
                           | alerts                                → alerts
 warrener.events   topic   runs | tasks                            → whoever binds
+                          watch.<project>.<subscription>          → a queue of the same name
 warrener.control  topic   heartbeat | rollcall | wake | demand |   → every scheduler, worker, gossip, gateway and
                           member | elastic | whole | whole.<token> | elastic, each its own
-                          ends | ends.<token>
+                          ends | ends.<token> | look.<worker> | look.<worker>.<token>
 warrener.parked   fanout                                          → parked
 """
 
@@ -17,6 +19,7 @@ from datetime import timedelta
 from warrener import lanes
 from warrener.broker import Queue
 
+IN = "warrener.in"
 ORDERS = "warrener.orders"
 REPORTS = "warrener.reports"
 EVENTS = "warrener.events"
@@ -24,6 +27,7 @@ CONTROL = "warrener.control"
 PARKED = "warrener.parked"
 
 EXCHANGES: dict[str, str] = {
+    IN: "direct",
     ORDERS: "direct",
     REPORTS: "direct",
     EVENTS: "topic",
@@ -75,3 +79,14 @@ def control(who: str, *topics: str) -> Queue:
 def events(who: str, *topics: str) -> Queue:
     """Return a watcher's own queue of events; bounded, so that a dead watcher cannot fill the broker's disk."""
     return Queue(f"events.{who}", [(EVENTS, topic) for topic in topics], exclusive=True, max_length=100_000)
+
+
+def ingest(source: str) -> Queue:
+    """Return the queue of a source. When it is full it refuses its own events, and no others."""
+    return Queue(f"ingest.{source}", [(IN, source)], max_length=100_000, max_bytes=64 * 1024 * 1024, refuses=True)
+
+
+def watch(project: str, subscription: str) -> Queue:
+    """Return the queue of a subscription. When it is full, further events wait in the store."""
+    name = f"watch.{project}.{subscription}"
+    return Queue(name, [(EVENTS, name)], max_length=10_000, max_bytes=64 * 1024 * 1024, refuses=True)

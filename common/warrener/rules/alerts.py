@@ -56,6 +56,12 @@ class AlertKind(StrEnum):
     DEADLINE_MISSED = "deadline-missed"  # a result was not there when it was due; over: it came
     DEADLINE_FORESEEN = "deadline-foreseen"  # the expected path of a run no longer fits; over: the run has ended
     SCHEDULE_TROUBLE = "schedule-trouble"  # fires get no runs, against their rules; over: the schedule keeps up again
+    WAIT_STUCK = "wait-stuck"  # half the timeout of a wait has passed; over: the wait has ended
+    DATA_STALE = "data-stale"  # a data set has had no usable version for too long; over: it has one
+    DATA_CHECK = "data-check"  # a check of a version has failed; over: a later one is sound
+    DEAD_LETTER = "dead-letter"  # a trigger or a source could not take an event; over: they are replayed
+    CIRCUIT_OPEN = "circuit-open"  # a target is down, and its tasks wait; over: it answers again
+    WATCHER_DOWN = "watcher-down"  # the events of a subscription cannot be pushed; over: they can
     RUN_STUCK = "run-stuck"  # a run has made no progress for long; over: it moves again, or ended
     NO_MATCH = "no-match"  # no known worker could do some ready tasks; over: one could, or they are gone
     TASK_POISON = "task-poison"  # workers die of a task; over: it was let out of quarantine
@@ -95,6 +101,12 @@ RULES: Mapping[str, Rule] = MappingProxyType(
         AlertKind.DEADLINE_MISSED: Rule(_E, "deadline missed", "deadlines missed", "done late"),
         AlertKind.DEADLINE_FORESEEN: Rule(_W, "run will be late", "runs will be late", "ended"),
         AlertKind.SCHEDULE_TROUBLE: Rule(_E, "schedule loses fires", "schedules lose fires", "keeping up again"),
+        AlertKind.WAIT_STUCK: Rule(_W, "long wait", "long waits", "over"),
+        AlertKind.DATA_STALE: Rule(_E, "stale data set", "stale data sets", "fresh again"),
+        AlertKind.DATA_CHECK: Rule(_E, "check of data failed", "checks of data failed", "sound again"),
+        AlertKind.DEAD_LETTER: Rule(_E, "dead letter", "dead letters", "replayed"),
+        AlertKind.CIRCUIT_OPEN: Rule(_E, "target down", "targets down", "up again"),
+        AlertKind.WATCHER_DOWN: Rule(_W, "watcher down", "watchers down", "up again"),
         AlertKind.RUN_STUCK: Rule(_W, "run stuck", "runs stuck", "moving again"),
         AlertKind.NO_MATCH: Rule(_W, "requirement not met", "requirements not met", "over"),
         AlertKind.TASK_POISON: Rule(_E, "poisonous task", "poisonous tasks", "released"),

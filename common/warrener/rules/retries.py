@@ -221,7 +221,7 @@ APART = {
     **dict.fromkeys(("template", "refused", "cancelled", "poison"), _NEVER),
 }
 """Causes that do not count against `retry`, each with the reason why nobody may name it."""
-_ONCE_TAKEN = frozenset(APART) & frozenset(Cause)
+_ONCE_TAKEN = frozenset(APART) & frozenset(Cause) - {Cause.TARGET_DOWN}
 """Earlier releases took these names. The runs that were accepted with them go on as they were."""
 
 _EXIT = re.compile(r"exit:([1-9]\d{0,2})")

@@ -1,0 +1,67 @@
+"""Waiting for events. Those of the look-back count too, so an answer may come before its question."""
+
+from __future__ import annotations
+
+import json
+from functools import partial
+
+from warrener.dispatch.conditions.findings import Fields, Inquiry, WaitFinding, some_of
+from warrener.dispatch.topics import topic
+from warrener.store.dispatch import ANY, EntryRow, WaitRow, WakeReason
+from warrener.values.zones import SECOND
+from warrener.workflows.data.filling import placed
+from warrener.workflows.templates.filters import Budget
+from warrener.workflows.templates.templates import truth
+
+_AT_ONCE = 200
+_AN_EVENT, _A_CHARACTER = 20_000, 50
+
+
+def look_at_events(inquiry: Inquiry, wait: WaitRow, asked: Fields, progress: Fields) -> WaitFinding:
+    """Look through the events behind the offset of a wait. Raises TaskFailed(TEMPLATE) if `match` has no value.
+
+    `progress["taken"]` has the events that other conditions of the wait have taken.
+    """
+    journal, topics = inquiry.journal, {topic("event", wait.project, name): name for name in asked["event"]}
+    needed, found = asked.get("first", len(topics)), [*progress.get("found", ())]
+    entries, after = _next_entries(inquiry, wait, asked, progress.get("after"))
+    for entry in entries:
+        is_new = len(topics) == 1 or all(name != topics[entry.topic] for _, name in found)
+        if is_new and entry.offset not in progress["taken"] and _matches(inquiry, asked, entry):
+            found.append([entry.offset, topics[entry.topic]])
+            progress = {**progress, "events": [*progress.get("events", ()), json.loads(entry.body)]}
+        if len(found) == needed or journal.is_long:
+            after = entry.offset
+            break
+    events, key = progress.get("events", []), f" with the key {asked['key']}" if "key" in asked else ""
+    if len(found) == needed:
+        value = dict(zip((name for _, name in found), events, strict=True)) if len(topics) > 1 else events
+        value = events[0] if len(topics) == 1 and "first" not in asked else value
+        return WaitFinding(
+            WakeReason.MET, f"the event {some_of([name for _, name in found])}{key}", value, {"found": found}
+        )
+    missing = [name for name in asked["event"] if len(topics) == 1 or all(name != its for _, its in found)]
+    says = f"the event {some_of(missing)}{key}" + (f" for which {asked['match']}" if "match" in asked else "")
+    return WaitFinding(
+        None, says + f" ({len(found)} of {needed} have come)" * (needed > 1), None,
+        {"after": after, "found": found, "events": events}, [(name, asked.get("key", ANY)) for name in topics],
+        journal.now if after < journal.offset else None,
+    )  # fmt: skip
+
+
+def _next_entries(inquiry: Inquiry, wait: WaitRow, asked: Fields, after: int | None) -> tuple[list[EntryRow], int]:
+    """Return the next entries in their order, and the offset up to which these are all."""
+    rows, since, key, pages = inquiry.journal.rows, wait.at - asked["look_back"] * SECOND, asked.get("key"), []
+    for name in (topic("event", wait.project, one) for one in asked["event"]):
+        begins = after or (0 if key else inquiry.once((name, since), partial(rows.offset_before, name, since)))
+        pages.append(inquiry.once((name, begins, key), partial(rows.page, name, begins, _AT_ONCE, key)))
+    end = min((page[-1].offset for page, is_whole in pages if not is_whole), default=inquiry.journal.offset)
+    return sorted(one for page, _ in pages for one in page if one.offset <= end and one.at >= since), end
+
+
+def _matches(inquiry: Inquiry, asked: Fields, entry: EntryRow) -> bool:
+    inquiry.journal.work += _AN_EVENT + _A_CHARACTER * (len(entry.body) + len(asked.get("match", "")))
+    if "match" not in asked:
+        return True
+    with placed(f"awaits, match, for the event {entry.offset}"), inquiry.journal.effort() as work:
+        return truth(asked["match"], {**asked["known"], "event": json.loads(entry.body)}, Budget(work=work))

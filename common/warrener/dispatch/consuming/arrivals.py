@@ -1,0 +1,85 @@
+"""An entry as one consumer sees it. Pure."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from pydantic_core import from_json
+
+from warrener.errors import Cause, TaskFailed
+from warrener.rules.data.partitions import fits, grade
+from warrener.store.dispatch import EntryRow, Uptake
+from warrener.values.json_text import Json
+from warrener.values.problems import not_json
+from warrener.workflows.data.filling import placed, text_of
+from warrener.workflows.templates.filters import Budget, Effort
+from warrener.workflows.templates.templates import compile_expression, truth
+
+
+class ReadEntry(NamedTuple):
+    """An entry with the names of its expressions. It has an `outcome` if it goes no further.
+
+    `patterns`: the places of the trigger's data sets that it fits. `group`: its key of `batch` or `debounce`.
+    """
+
+    entry: EntryRow
+    names: Mapping[str, Json]
+    patterns: frozenset[int] = frozenset()
+    key: str | None = None
+    group: str = ""
+    outcome: Uptake | None = None
+    detail: str = ""
+
+    @property
+    def version(self) -> int | None:
+        """The offset of the version that it announces."""
+        return self.names["announcement"]["offset"] if "announcement" in self.names else None
+
+
+def event_body(raw: bytes, headers: Mapping[str, str]) -> str:
+    """Write an event for the journal, byte for byte, whatever it is."""
+    return json.dumps({"raw": raw.decode(errors="surrogateescape"), "headers": dict(headers)})
+
+
+def read_entry(rule: Mapping[str, Json], entry: EntryRow, work: Effort) -> ReadEntry | None:
+    """Read an entry by a rule; None for one that does not concern a trigger."""
+    body, budget, found = json.loads(entry.body), Budget(work=work), ReadEntry(entry, {})
+    if "datasets" in rule:
+        value = body["value"]
+        path = "/".join([value["dataset"], *value["segments"]])
+        patterns = frozenset(n for n, pattern in enumerate(rule["datasets"]) if fits(pattern, path))
+        if not patterns or not body["from"] < grade(rule["needs"]) <= body["to"]:
+            return None
+        found = ReadEntry(entry, {"announcement": value, "partition": value["partition"]}, patterns, value["partition"])
+    try:
+        names = found.names or {"event": _event(body, rule["max_bytes"]), "headers": body["headers"]}
+        with placed("filter"):
+            if "filter" in rule and not truth(rule["filter"], names, budget):
+                return found._replace(outcome=Uptake.FILTERED)
+        groups = (_key(rule[name], names, budget, f"{name}.key") for name in ("batch", "debounce") if name in rule)
+        key = _key(rule, names, budget, "key") or found.key
+        return found._replace(names=names, key=key, group=next(groups, "") or "")
+    except TaskFailed as error:
+        return found._replace(outcome=Uptake.DEAD, detail=str(error))
+
+
+def _event(body: Mapping[str, Json], max_bytes: int) -> Json:
+    raw = body["raw"].encode(errors="surrogateescape")
+    if len(raw) > max_bytes:
+        raise TaskFailed(Cause.REFUSED, f"the event has {len(raw):,} bytes, and max_bytes is {max_bytes:,}")
+    with placed("the event is no JSON"):
+        value = from_json(raw, allow_inf_nan=False)
+        for problem in not_json(value):
+            raise ValueError(problem.says)
+    return value
+
+
+def _key(fields: Mapping[str, Json], names: Mapping[str, Json], budget: Budget, place: str) -> str | None:
+    if "key" not in fields:
+        return None
+    with placed(place):
+        if not (key := text_of(compile_expression(fields["key"]), names, budget, "key")):
+            raise ValueError("it is empty, and events that have nothing alike would share it")
+    return key

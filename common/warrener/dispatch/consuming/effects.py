@@ -1,0 +1,154 @@
+"""The effects of the entries that a consumer takes: a run, an announcement or a signal."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from functools import cached_property
+from random import Random
+
+from warrener.dispatch.consuming.arrivals import ReadEntry
+from warrener.dispatch.datasets import Announcement, announce
+from warrener.dispatch.journal import Journal
+from warrener.dispatch.topics import name_in, topic
+from warrener.errors import Cause, InvalidWorkflow, TaskFailed
+from warrener.ids import RunId, new_token
+from warrener.messages.submissions import RunRequest
+from warrener.runs import FINAL, RunState
+from warrener.store.dispatch import ConsumerRow, ReadRow
+from warrener.store.runs import RunRow
+from warrener.store.schedules import schedule_name
+from warrener.values.json_text import Json, compact
+from warrener.values.problems import Problem, not_json, sentences
+from warrener.values.zones import moment_in, zone_of
+from warrener.workflows.data.filling import placed, product_of, text_of
+from warrener.workflows.definition import Definition
+from warrener.workflows.scheduling_file.door import OpenRuns
+from warrener.workflows.scheduling_file.scheduling import InForce, in_force
+from warrener.workflows.submission import Planner
+from warrener.workflows.templates.filters import Budget
+from warrener.workflows.templates.templates import compile_template, render
+
+BEHIND = "its last run is not taken up yet"
+_A_RUN = 500_000
+
+
+@dataclass(slots=True)
+class RunMaking:
+    """The means to make runs, kept from turn to turn."""
+
+    shards: int
+    rng: Random
+    open_runs: OpenRuns = field(default_factory=OpenRuns)
+    scheduling: InForce = field(default_factory=InForce)
+
+
+class ConsumerEffects:
+    """The effects of one consumer in one turn. They are written with its offset."""
+
+    def __init__(self, journal: Journal, consumer: ConsumerRow, rule: Mapping[str, Json], making: RunMaking) -> None:
+        self._journal, self._consumer, self._making, self._map = journal, consumer, making, rule["map"]
+        self._is_batch, self._is_latest = "batch" in rule, rule.get("consume") == "latest"
+        self.runs: list[RunRow] = []
+        self._reads: list[ReadRow] = []
+        self._announced: list[Announcement] = []
+
+    def obstacle(self) -> str | None:
+        """Return why the next run has to wait. A flood stays in the journal, and not before the runs of others."""
+        if "run" not in self._map or self._deployed is None:
+            return None
+        last = self._last_run
+        if last is not None and last.state == RunState.ACCEPTED and not last.blocked:
+            return BEHIND
+        if self._is_latest and last is not None and last.state not in FINAL:
+            return f"run {last.id} goes on, and it takes only the latest"
+        owner, making = self._deployed[0], self._making
+        most = making.scheduling.file.quota(owner).max_queued
+        return making.open_runs.let_in(self._journal.tx, owner, 1, most, self._journal.now)
+
+    def apply(self, taken: Sequence[ReadEntry]) -> RunId | None:
+        """Let entries have their effect; return their run. Raises TaskFailed or InvalidWorkflow, without an effect."""
+        journal, fields, one = self._journal, self._map, "event" if taken[-1].version is None else "announcement"
+        names = {
+            **taken[-1].names,
+            f"{one}s": [its.names[one] for its in taken],
+            "key": taken[-1].group or taken[-1].key,
+        }
+        with journal.effort() as work:
+            budget = Budget(work=work)
+            if "run" in fields:
+                return self._start(taken, self._request(names, budget, taken[-1].entry.offset))
+            if "announce" in fields:
+                by = f"source {name_in(self._consumer.name)}"
+                self._announced.append(
+                    Announcement(by=by, **product_of(fields["announce"], names, budget, "map.announce"))
+                )
+            else:
+                with placed("map.key"):
+                    key = text_of(compile_template(fields["key"]), names, budget, "key") if "key" in fields else ""
+                signal(
+                    journal, self._consumer.project, fields["signal"], key, names["events" if self._is_batch else one]
+                )
+        return None
+
+    def save(self) -> None:
+        journal = self._journal
+        journal.changes.new_runs = [*journal.changes.new_runs, *self.runs]
+        journal.shards.update(run.shard for run in self.runs)
+        journal.rows.reads.put(*self._reads, keep=True)
+        if self._announced:
+            announce(journal, self._consumer.project, self._announced)
+
+    def _request(self, names: Mapping[str, Json], budget: Budget, offset: int) -> RunRequest:
+        problems: list[Problem] = []
+        params = render(self._map["params"], names, budget, ("params",), problems)
+        if problems := problems or [*not_json(params, ("params",))]:
+            raise InvalidWorkflow(sentences(problems))
+        logical: datetime | None = None
+        if "logical_time" in self._map:
+            with placed("logical_time"):
+                text = text_of(compile_template(self._map["logical_time"]), names, budget, "text")
+                logical = moment_in(text, zone_of("UTC"))
+        # With a random end, nobody can have taken the key.
+        key = f"{self._consumer.sort} {name_in(self._consumer.name)}@{offset}/{new_token(self._making.rng)[:12]}"
+        return RunRequest(key=key, params=params, logical_time=logical)
+
+    def _start(self, taken: Sequence[ReadEntry], request: RunRequest) -> RunId:
+        journal, making = self._journal, self._making
+        if self._deployed is None:
+            raise TaskFailed(
+                Cause.REFUSED, f"map.run: no workflow {self._map['run']} is deployed; deploy it, and replay"
+            )
+        owner, definition = self._deployed
+        planner = Planner(definition, len(self.runs))
+        try:
+            run = planner.run(
+                owner, request, now=journal.now, shards=making.shards, rng=making.rng, project=self._consumer.project
+            )
+            planner.plan(run, request.params)
+        finally:
+            journal.work += planner.done + _A_RUN
+        self.runs.append(run)
+        self._reads += [ReadRow(run.id, one.version, journal.offset) for one in taken if one.version is not None]
+        return run.id
+
+    @cached_property
+    def _last_run(self) -> RunRow | None:
+        last = self._consumer.last_run
+        return None if last is None else self._journal.tx.runs.load([last]).get(last)
+
+    @cached_property
+    def _deployed(self) -> tuple[str, Definition] | None:
+        """The owner and the newest version of the workflow to run."""
+        tx, name = self._journal.tx, schedule_name(self._consumer.project, self._map["run"])
+        self._making.scheduling = in_force(tx, self._making.scheduling)
+        row = tx.schedules.load([name]).get(name)
+        text = None if row is None or row.deployed.digest is None else tx.runs.definition(row.deployed.digest)
+        return None if row is None or text is None else (row.deployed.owner, Definition.accepted(text))
+
+
+def signal(journal: Journal, project: str, name: str, key: str, event: Json) -> int:
+    """Keep an event for the tasks that await it, now or within their look-back; return its offset."""
+    journal.news.add((topic("event", project, name), key))
+    return journal.append(topic("event", project, name), key, compact(event))

@@ -1,0 +1,133 @@
+"""The steps of the dispatcher. Memos, waits and each consumer have turns of their own, so none starves another."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from datetime import datetime, timedelta
+from functools import partial
+from random import Random
+
+import structlog
+
+from warrener.dispatch.circuits import close_circuit, count_fault
+from warrener.dispatch.conditions.findings import Lookout, WaitFinding, WantedLook
+from warrener.dispatch.conditions.sensors import LOOK
+from warrener.dispatch.consuming.consumption import Consumption
+from warrener.dispatch.consuming.effects import RunMaking
+from warrener.dispatch.datasets import tell_stale
+from warrener.dispatch.journal import Journal, turn_at
+from warrener.dispatch.memos import MemoReading
+from warrener.dispatch.upkeep import drop_old_entries, drop_old_results
+from warrener.dispatch.wait_rows import ChangedWaits
+from warrener.dispatch.waits import end_wait, look_at_waits
+from warrener.errors import Unavailable, in_short
+from warrener.messages.looks import Sighting
+from warrener.rules.alerts import Alert, AlertKind
+from warrener.store import Store, Transaction
+from warrener.store.dispatch import WakeReason
+
+log = structlog.get_logger(__name__)
+
+_AT_ONCE = {"memos": 500, "waits": 1_000, "consumers": 1, "datasets": 100, "results": 200, "entries": 100}
+_ASIDE = _SEEN_FOR = timedelta(minutes=1)
+_GATHER = timedelta(seconds=0.5)
+_UPKEEP = {"datasets": tell_stale, "results": drop_old_results, "entries": drop_old_entries}
+
+
+class Dispatcher:
+    """Takes turns at the journal. Several may run at a time; one is enough."""
+
+    def __init__(self, store: Store, now: Callable[[], datetime], shards: int, rng: Random) -> None:
+        self._store, self._now, self._making = store, now, RunMaking(shards, rng)
+        self.lookout = Lookout()
+        self.shards: set[int] = set()
+        """The shards whose owners should be woken."""
+        self._limits, self._is_behind = dict(_AT_ONCE), False
+        self._aside: dict[str, datetime] = {}
+
+    async def step(self) -> datetime | None:
+        """Take one turn at each table with work; return when the next step is due. Raises StoreUnavailable."""
+        agenda, now = await self._store.read(lambda tx: tx.dispatch.agenda()), self._now()
+        agenda = {table: max(due_at, self._aside.get(table, due_at)) for table, due_at in agenda.items()}
+        for table in (table for table, due_at in agenda.items() if due_at <= now):
+            try:
+                await self._turn(partial(self._work, table))
+                self._limits[table] = min(2 * self._limits[table], _AT_ONCE[table])
+            except Unavailable:
+                self._limits[table] = self._limits[table] // 4 or 1  # the turn may have been too long
+                raise
+            except Exception as error:  # noqa: BLE001 - a damaged row must not stop the others
+                await self._narrow(table, error)
+        if "memos" in agenda and agenda["memos"] <= now:
+            agenda = await self._store.read(lambda tx: tx.dispatch.agenda())
+            if not self._is_behind:  # nearly every tick writes a memo, and an urgent one calls
+                agenda["memos"] = now + _GATHER
+        return min(agenda.values(), default=None)
+
+    async def hear(self, seen: Mapping[str, tuple[WantedLook, Sighting]]) -> None:
+        """Take in the sightings of workers, by the names of their looks."""
+
+        def keep(journal: Journal) -> None:
+            recent = {name: one for name, one in self.lookout.seen.items() if abs(journal.now - one[0]) < _SEEN_FOR}
+            self.lookout.seen = recent | {name: (journal.now, one) for name, (_, one) in seen.items()}
+            journal.news.update((LOOK, name) for name in seen)
+            for wanted, one in seen.values():
+                if wanted.circuit and one.state == "down":
+                    count_fault(journal, wanted.circuit, one.says)
+            for circuit in {wanted.circuit for wanted, one in seen.values() if one.state not in ("down", "refused")}:
+                if circuit:
+                    close_circuit(journal, circuit)
+
+        await self._turn(keep)
+
+    async def _turn(self, work: Callable[[Journal], None]) -> None:
+        def within(tx: Transaction) -> set[int]:
+            with turn_at(tx, self._now()) as journal:
+                work(journal)
+            return journal.shards
+
+        self.shards.update(await self._store.transact(within))
+
+    def _work(self, table: str, journal: Journal) -> None:
+        rows, limit = journal.rows, self._limits[table]
+        match table:
+            case "memos":
+                memos, are_all = rows.first_memos(limit)
+                self._is_behind = True
+                MemoReading(journal, memos).heed()
+                self._is_behind = not are_all
+            case "waits":
+                look_at_waits(journal, rows.waits.due(journal.now, limit), self.lookout)
+            case "consumers":
+                for row in rows.consumers.due(journal.now, limit):
+                    Consumption(journal, row, self._making).go_on()
+            case _:
+                _UPKEEP[table](journal, limit)
+
+    async def _narrow(self, table: str, error: Exception) -> None:
+        """Take fewer rows after a turn that has raised, until one is to blame."""
+        if self._limits[table] > 1:
+            self._limits[table] = self._limits[table] // 4 or 1
+            return
+        log.error("the dispatcher cannot work with a row", table=table, exc_info=error)
+        self._aside[table] = self._now() + _ASIDE  # it holds if not even this can be done
+        await self._turn(partial(_set_aside, table, in_short(error)))
+        if table not in _UPKEEP:
+            del self._aside[table]
+
+
+def _set_aside(table: str, fault: str, journal: Journal) -> None:
+    """Get the first row of a table out of the way, and tell the admins."""
+    rows, says, name, kept = journal.rows, f"the dispatcher cannot work with it: {fault}", table, ""
+    for memo in rows.first_memos(1)[0] if table == "memos" else ():
+        rows.memos.drop([memo.id])
+        name, kept = f"the memo {memo.about} {memo.subject}", memo.body
+    for wait in rows.waits.due(journal.now, 1) if table == "waits" else ():
+        rows.interests.drop_all(wait=wait.name)
+        waits, name = ChangedWaits(journal, ()), f"the wait {wait.name}"
+        end_wait(journal, waits, wait._replace(progress="[]"), WaitFinding(WakeReason.REFUSED, says))
+        waits.save()
+    for consumer in rows.consumers.due(journal.now, 1) if table == "consumers" else ():
+        rows.consumers.put(consumer._replace(due_at=journal.now + _ASIDE, blocked=says))
+        name = consumer.name
+    journal.alert(Alert(AlertKind.ROW_ASIDE, name, f"{name}: {says}", excerpt=kept))

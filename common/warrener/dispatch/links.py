@@ -1,0 +1,128 @@
+"""The graph of deployed workflows, sources and data sets, known before any run. It has no loops."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from datetime import timedelta
+
+from warrener.dispatch.datasets import refreshed
+from warrener.dispatch.journal import Journal
+from warrener.dispatch.topics import name_in, place_of, source_topic, topic
+from warrener.rules.retries import read_duration
+from warrener.rules.time.windows import read_window
+from warrener.store.dispatch import ANY, ConsumerRow, DatasetRow, DispatchRows, LinkRow
+from warrener.store.schedules import DeployedRow
+from warrener.values.json_text import Json, compact
+from warrener.workflows.data.awaits import SELF
+from warrener.workflows.data.consumers import read_trigger
+from warrener.workflows.data.links import mentions
+from warrener.workflows.graph.circles import shown_circle
+
+Links = Collection[tuple[str, str]]
+"""Roles, each with a topic."""
+_MOST_VISITED = 2_000
+
+
+def links_of(project: str, definition: Mapping[str, Json]) -> Links:
+    """Return the links of a checked definition."""
+    found = {("consumes", place_of(project, one)[0]) for one in read_trigger(definition, []).get("datasets", ())}
+    found |= {("fresh", topic("data", project, name)) for name in definition.get("datasets") or ()}
+    for role in ("produces", "awaits"):
+        for one in mentions(definition, role):
+            if one.dataset:
+                found.add((role, topic("data", project, one.dataset)))
+            elif one.fields.get("workflow") not in (None, SELF, definition["workflow"]):
+                found.update(filter(None, [window_link(project, one.fields)]))
+    return sorted(found)
+
+
+def window_link(project: str, asked: Mapping[str, Json]) -> tuple[str, str] | None:
+    """Return the link of a window that needs the present; one over the past cannot close a circle."""
+    window = read_window(asked["runs"])
+    needs_present = window.last >= 0 and not window.counts_runs and "at_least" not in asked
+    return ("awaits", topic("trigger", project, asked["workflow"])) if needs_present else None
+
+
+def way_back(start: str, following: Callable[[str], Iterable[str]]) -> Sequence[str]:
+    """Return the shortest way from a node back to itself; none without one, or if the graph is very large."""
+    ways, seen = [[start]], set[str]()
+    for way in ways:
+        for node in sorted({*following(way[-1])} - seen) if len(seen) < _MOST_VISITED else ():
+            if node == start:
+                return [*way, node]
+            seen.add(node)
+            ways.append([*way, node])
+    return ()
+
+
+def loops(rows: DispatchRows, project: str, workflow: str, links: Links) -> Iterator[str]:
+    """Yield the loops that a workflow with these links would close among the deployed ones."""
+    own = topic("trigger", project, workflow)
+
+    def topics(node: str, role: str) -> list[str]:
+        if node == own:
+            return [name for its, name in links if its == role]
+        return [one.topic for one in rows.links.among("name", [node], role=role)]
+
+    def started(node: str) -> list[str]:
+        others = [one.name for one in rows.links.among("topic", [node], role="consumes") if one.name != own]
+        return [*topics(node, "produces"), *others, *[own] * (("consumes", node) in links)]
+
+    if way := way_back(own, started):
+        yield f"on: runs would start one another in a loop: {shown_circle([*map(name_in, way)])}; take one link out"
+    if way := way_back(own, lambda node: topics(node, "awaits")):
+        chain = shown_circle([*map(name_in, way)])
+        yield f"awaits: workflows would wait for one another in a circle: {chain}; let one window end earlier"
+
+
+def link_workflow(journal: Journal, deployed: DeployedRow, definition: Mapping[str, Json] | None) -> None:
+    """Let the trigger and the links of a new version hold; without a definition, remove them."""
+    project, name = deployed.project, topic("trigger", deployed.project, deployed.workflow)
+    rule = {} if definition is None else read_trigger(definition, [])
+    old = _relink(journal, name, () if definition is None else links_of(project, definition))
+    rule = rule and {
+        **rule,
+        "map": {"run": deployed.workflow, **{at: rule[at] for at in ("params", "logical_time") if at in rule}},
+    }
+    _let_consume(journal, ConsumerRow(name, "trigger", project, deployed.owner, compact(rule), journal.offset))
+    fresh: dict[str, timedelta | None] = {one.topic: None for one in old if one.role == "fresh"}
+    for link in journal.rows.links.among("topic", fresh, role="fresh"):
+        fresh.pop(link.topic, None)
+    for dataset, fields in ((definition or {}).get("datasets") or {}).items():
+        fresh[topic("data", project, dataset)] = read_duration(fields["fresh"])
+    for its, length in fresh.items():
+        row = journal.rows.datasets.one(its) or DatasetRow(its, project)
+        journal.rows.datasets.put(
+            refreshed(journal, row, row._replace(fresh_s=length.total_seconds() if length else None))
+        )
+    journal.news.add((topic("runs", project, deployed.workflow), ANY))
+
+
+def link_source(journal: Journal, source: str, rule: Mapping[str, Json], by: str) -> None:
+    """Let the rule of a source hold; an empty one removes the source."""
+    name, project = source_topic(source), rule.get("project", "")
+    links = [("consumes", name)] if rule else []
+    if product := rule.get("map", {}).get("announce"):
+        links.append(("produces", place_of(project, product["dataset"])[0]))
+    _relink(journal, name, links)
+    _let_consume(journal, ConsumerRow(name, "source", project, by, compact(rule), journal.offset))
+
+
+def _relink(journal: Journal, name: str, links: Links) -> Sequence[LinkRow]:
+    """Replace links, and return the old ones. A new topic is consumed from now on."""
+    old = journal.rows.links.among("name", [name])
+    journal.rows.links.drop(one[:3] for one in old if (one.role, one.topic) not in links)
+    journal.rows.links.put(*(LinkRow(name, *link, journal.offset) for link in links), keep=True)
+    return old
+
+
+def _let_consume(journal: Journal, new: ConsumerRow) -> None:
+    """Keep a consumer, with the offset and the pause that it has."""
+    old = journal.rows.consumers.one(new.name)
+    if new.rule != "{}":
+        row = (old or new)._replace(project=new.project, owner=new.owner, rule=new.rule)
+        journal.rows.consumers.put(row._replace(due_at=None if row.paused_at else journal.now))
+    elif old is not None:
+        journal.rows.consumers.drop([new.name])
+        journal.rows.gatherings.drop_all(consumer=new.name)
+        journal.rows.uptakes.drop_all(consumer=new.name, outcome="held")
