@@ -7,7 +7,9 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from warrener.broker import Broker, Delivery, Message
+from warrener.messages.keys import HEADER, OrderSigner
 from warrener.messages.logs import AskWholeLog
+from warrener.messages.looks import AskLooks
 from warrener.messages.run_ends import AskEnds
 from warrener.messages.topology import CONTROL, control
 from warrener.messages.wire import encode
@@ -19,10 +21,11 @@ async def first_answer(
     broker: Broker,
     asker: str,
     topic: str,
-    question: AskEnds | AskWholeLog,
+    question: AskEnds | AskWholeLog | AskLooks,
     read: Callable[[Delivery], T | None],
     *,
     within_s: float,
+    signer: OrderSigner | None = None,
 ) -> T:
     """Publish a question under a topic; return the first answer for which `read` does not return None.
 
@@ -31,11 +34,14 @@ async def first_answer(
     """
     queue = control(f"{asker}.{question.token}", f"{topic}.{question.token}")
     body = encode(question)
+    headers = {} if signer is None else {HEADER: signer.sign(body)}
     async with asyncio.timeout(within_s):
         answers = await broker.subscribe([queue], prefetch=1)
         try:
             await broker.publish(
-                Message(CONTROL, topic, question.KIND, body, question.token, durable=False, mandatory=False)
+                Message(
+                    CONTROL, topic, question.KIND, body, question.token, durable=False, mandatory=False, headers=headers
+                )
             )
             while True:
                 for delivery in await answers.take(1):

@@ -29,6 +29,7 @@ from warrener_services.scheduler.tick.profiles import first_profile
 
 from .acts.claims import on_claims, settle_early
 from .acts.deliveries import parked, read_new
+from .acts.dispatch.exchange import hear_dispatcher, tell_dispatcher
 from .acts.due import expire_overdue
 from .acts.flow import intents
 from .acts.flow.closing import close
@@ -47,6 +48,7 @@ from .acts.reports import dismiss, on_reports
 from .acts.store_news import is_time, lift, look_around, refill, try_again
 from .acts.submissions import on_submit
 from .acts.time.looks import keep_time, stir_schedules
+from .acts.wakeups import heed_wakeups
 from .book.book import Book
 from .book.fleet.fleet import Fleet
 from .book.growths import Growth
@@ -88,6 +90,8 @@ class Effects:
     is_short: bool = False
     """Whether tasks wait for a limit of which other schedulers may have some."""
     halfway: Sequence[str] = ()  # the crash points behind this commit
+    has_memos: bool = False
+    """Whether the dispatcher has something to do at once."""
 
 
 class Engine:
@@ -96,6 +100,7 @@ class Engine:
     def __init__(self, terms: Terms) -> None:
         self._terms = terms
         self._tick: Tick | None = None
+        self._is_called = False  # whether another program has work for the dispatcher
         self.book = Book(fleet=Fleet(terms.workers_most))
 
     def load(self, tx: Transaction, epochs: Mapping[int, int], now: datetime) -> list[Message]:
@@ -184,31 +189,19 @@ class Engine:
         tick = self._tick = Tick(self.book, self._terms, tx, now)
         self.book.limits.is_short = False
         tick.tell_faults()
+        hear_dispatcher(tick)
         if look and is_time(tick):
             lift(tick)
             try_again(tick)
         refill(tick)
-        fresh = read_new(tick, deliveries)
-        tick.runs.look_up(
-            [
-                RunKey(body.owner, run.key, body.project)
-                for _, body in fresh
-                if isinstance(body, Submit)
-                for run in body.runs
-            ]
-        )
-        put_off: list[Delivery] = []
-        for delivery, body in fresh:
-            if isinstance(body, Submit) and tick.planning >= MOST_PLANNING:
-                put_off.append(delivery)
-            else:
-                self._handle(tick, delivery, body)
+        put_off = self._handle_all(tick, deliveries)
         if self.book.early or self.book.fleet.doubles:
             settle_early(tick)
         if look:
             look_around(tick)
             write_part(tick)  # what it completes is no intent any more at the next look
             recall(tick)
+            heed_wakeups(tick)
         _settle(tick)
         if look and keep_time(tick):
             _settle(tick)
@@ -221,10 +214,13 @@ class Engine:
         tell(tick)
         stir_schedules(tick)
         self._leave_out(tx, now)
-        changes = tick.close(sent)
+        has_memos = tell_dispatcher(tick) or self._is_called
+        changes, self._is_called = tick.close(sent), False
         posted = [message for _, message in tick.out.posted]
         halfway = [*tick.runs.halfway, "scheduler.wished"] if changes.wanted else tick.runs.halfway
-        return Effects(posted, tick.out.loose, tick.runs.large, put_off, self.book.limits.is_short, halfway), changes
+        return Effects(
+            posted, tick.out.loose, tick.runs.large, put_off, self.book.limits.is_short, halfway, has_memos
+        ), changes
 
     def _leave_out(self, tx: Transaction, now: datetime) -> None:
         """Leave the rows aside that the store could not read."""
@@ -259,6 +255,25 @@ class Engine:
         changes = tick.close()
         return Effects(loose=tick.out.loose), changes
 
+    def _handle_all(self, tick: Tick, deliveries: Sequence[Delivery]) -> list[Delivery]:
+        """Handle deliveries; return the submissions that have to wait for the next tick."""
+        fresh = read_new(tick, deliveries)
+        tick.runs.look_up(
+            [
+                RunKey(body.owner, run.key, body.project)
+                for _, body in fresh
+                if isinstance(body, Submit)
+                for run in body.runs
+            ]
+        )
+        put_off: list[Delivery] = []
+        for delivery, body in fresh:
+            if isinstance(body, Submit) and tick.planning >= MOST_PLANNING:
+                put_off.append(delivery)
+            else:
+                self._handle(tick, delivery, body)
+        return put_off
+
     def _handle(self, tick: Tick, delivery: Delivery, body: Body) -> None:
         match body:
             case Submit():
@@ -269,6 +284,8 @@ class Engine:
                 intents.cancel_runs(tick, body)
             case Wake() if not self.book.epochs.keys().isdisjoint(body.shards):
                 self.book.look_at = tick.now
+                if body.dispatch:
+                    self.book.dispatch.is_woken = self._is_called = True
             case Wake():
                 pass  # for another scheduler
             case _:

@@ -15,7 +15,7 @@ from warrener.states import Move, State
 from warrener.store.tasks import TaskRow
 from warrener.values.json_text import compact
 from warrener.workflows.fields.params import fill_params, read_params
-from warrener.workflows.fields.policy import policy_of
+from warrener.workflows.fields.policy import APPROVED, policy_of
 from warrener.workflows.matching import names_of_task
 from warrener.workflows.packed import asked_of
 from warrener.workflows.throttles import works_within
@@ -24,7 +24,6 @@ from warrener_services.scheduler.tick.tick import Tick
 
 from .claims import may_be_taken
 from .flow.children import time_out_child
-from .flow.repeating import APPROVED
 from .flow.successors import stand_in_line
 from .hosts.losses import place_lost
 from .hosts.suspicion import is_dead, note_death, note_silence

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from warrener.ids import shard_of
+from warrener.ids import TaskRef, shard_of
 from warrener.messages.logs import Logs
 from warrener.store.evidence import LogPiece
 from warrener_services.scheduler.tick.tick import Tick
@@ -19,6 +19,12 @@ def on_logs(tick: Tick, message: Logs) -> None:
         tick.owns(shard_of(chunk.run))
         row = known.get(chunk.task) or tick.recent(chunk.task) or rows.get(chunk.task)
         if row is not None and row.attempt == chunk.attempt and proved(tick, row, message.worker, chunk):
-            tick.keep_printed(
-                LogPiece(chunk.run, chunk.n, chunk.attempt, chunk.stream, chunk.offset, chunk.text, chunk.at)
-            )
+            _keep(tick, LogPiece(chunk.run, chunk.n, chunk.attempt, chunk.stream, chunk.offset, chunk.text, chunk.at))
+
+
+def _keep(tick: Tick, piece: LogPiece) -> None:
+    """Keep a piece. Of several with one beginning the longest stays: a worker's next life cuts anew."""
+    place = (TaskRef(piece.run, piece.n), piece.attempt, piece.stream, piece.start)
+    known = tick.printed.get(place)
+    if known is None or len(known.text) < len(piece.text):
+        tick.printed[place] = piece

@@ -19,6 +19,9 @@ from warrener.values.json_text import Json
 from warrener.workflows.fields.policy import is_said, policy_of
 from warrener_services.scheduler.tick.tick import Tick
 
+from .dispatch.attempts import defers, ends_errand
+from .dispatch.circuits import note_answer, waits_for_target
+from .dispatch.products import succeed
 from .flow.adding import add_tasks
 from .flow.closing import halt_soon
 from .flow.repeating import asks_to_go_on, begins_again
@@ -55,6 +58,8 @@ def on_reports(tick: Tick, message: Reports) -> None:
 def apply_report(tick: Tick, row: TaskRow, report: Report, reporter: str) -> None:
     """Move a task as its worker's report says, and as its retry rule allows."""
     report = _with_cause(report)
+    if _was_no_try(tick, row, report):
+        return
     if report.used is not None or report.progress is not None:
         keep_usage(tick, row, report)
     seconds = min(report.seconds, 1e9)
@@ -97,26 +102,37 @@ def apply_report(tick: Tick, row: TaskRow, report: Report, reporter: str) -> Non
     fail(tick, row, report.cause or Cause.ERROR, report.message, report.exit_code, worker=worker, for_good=aborts)
 
 
+def _was_no_try(tick: Tick, row: TaskRow, report: Report) -> bool:
+    """Go on after an errand, or a fault of the target; return whether the attempt was one of these."""
+    if report.cause is Cause.TARGET_DOWN and report.outcome is Outcome.FAILED:
+        return waits_for_target(tick, row, report.message)
+    if row.templated and ends_errand(tick, row, report):
+        return True
+    if tick.book.dispatch.circuits and report.cause in (None, Cause.EXIT, Cause.ERROR):
+        note_answer(tick, row)
+    return False
+
+
 def _succeed(  # noqa: PLR0917 - what the row of the task keeps
     tick: Tick, row: TaskRow, report: Report, output: str, started_at: datetime, worker: WorkerName | None
 ) -> None:
     """Let a task succeed, unless it is to begin again, or to add tasks that cannot be."""
-    if begins_again(tick, row, output):
+    if begins_again(tick, row, output) or (row.templated and defers(tick, row, report.output)):
         return
     if is_said(row.policy, "adds") and row.state is not State.CANCELLING and (says := add_tasks(tick, row, output)):
         fail(tick, row, Cause.ERROR, says)
         return
     code = 0 if row.kind == Kind.JOB else report.exit_code
-    tick.move(
-        row, Move.SUCCEED, started_at=started_at, output=output, exit_code=code, cause=None,
+    succeed(
+        tick, row, Move.SUCCEED, started_at=started_at, output=output, exit_code=code, cause=None,
         message=report.message or None, worker=worker,
     )  # fmt: skip
 
 
 def _with_cause(report: Report) -> Report:
     """Return a report with its real cause: for some of them, workers send `exit` and say more beside it."""
-    if report.out_of_memory:
-        return report.model_copy(update={"cause": Cause.OOM})
+    if report.out_of_memory or report.target_down:
+        return report.model_copy(update={"cause": Cause.OOM if report.out_of_memory else Cause.TARGET_DOWN})
     return report if report.part is None else report.model_copy(update={"cause": Cause(report.part)})
 
 
@@ -216,7 +232,7 @@ def _was_applied(row: TaskRow, report: Report) -> bool:
     if row.attempt != report.attempt:
         return False
     if report.outcome is Outcome.SUCCEEDED:
-        return row.state is State.SUCCEEDED or is_said(row.policy, "repeats")
+        return row.state is State.SUCCEEDED or row.state is State.DEFERRED or is_said(row.policy, "repeats")
     return row.state in (State.FAILED, State.CANCELLED, State.WAITING) and row.cause not in (None, Cause.LOST)
 
 

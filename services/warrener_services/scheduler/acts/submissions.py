@@ -26,6 +26,7 @@ from warrener.store.limits import bounds_in
 from warrener.store.runs import RunRow, marks_of
 from warrener.values.zones import stamp
 from warrener.workflows.definition import Definition
+from warrener.workflows.fields.policy import policy_of
 from warrener.workflows.planning import Plan
 from warrener.workflows.scheduling_file.door import rejection
 from warrener.workflows.submission import Planner, facts_of
@@ -220,7 +221,7 @@ def deadline_above(tick: Tick, run: RunRow) -> datetime:
     """Return the deadline of the task that a run works for; NEVER if there is none."""
     ref = run.works_for
     row = None if ref is None else tick.recent(ref) or tick.tx.tasks.load([ref]).get(ref)
-    return NEVER if row is None else row.deadline_at
+    return NEVER if row is None else (policy_of(row.policy).own or row).deadline_at
 
 
 def write_new_tasks(tick: Tick, run: RunRow, part: PlanPart | RefusedPlan) -> bool:

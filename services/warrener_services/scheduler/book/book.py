@@ -38,6 +38,7 @@ from warrener_services.scheduler.book.charges import OwnCharges
 from warrener_services.scheduler.book.lines import Lines
 
 from .bookmarks import Bookmarks
+from .dispatch import DispatchNews
 from .expected_ends import ExpectedEnds
 from .fleet.early import Early
 from .fleet.fleet import Fleet
@@ -173,6 +174,7 @@ class Book:
     paused: set[RunId] = field(default_factory=set)
     limits: OwnPortions = field(default_factory=OwnPortions)
     throttles: dict[RunId, Throttle] = field(default_factory=dict)
+    dispatch: DispatchNews = field(default_factory=DispatchNews)
     maps: OpenMaps = field(default_factory=OpenMaps)
     growths: dict[RunId, Growth] = field(default_factory=dict)  # accepted runs that are too large for one tick
     defined: set[str] = field(default_factory=set)  # digests of definitions that the store has

@@ -71,14 +71,15 @@ class Rounds:
         load: Callable[[], Awaitable[object]],
         grow: Callable[[RunId], object],
         ask: Callable[[], object],
+        dispatch: Callable[[], object],
     ) -> None:
         """`load` reads the book anew; `grow` has a run planned that is too large for one tick.
 
-        `ask` asks for more of the limits that tasks wait for.
+        `ask` asks for more of the limits that tasks wait for, and `dispatch` calls the dispatcher.
         """
         self._engine, self._store, self._clock, self._emitter = engine, store, clock, emitter
         self._reported, self._submitted, self._news, self._load = reported, submitted, news, load
-        self._grow, self._ask = grow, ask
+        self._grow, self._ask, self._dispatch = grow, ask, dispatch
         self._pace = Pace()
         self._under_way: deque[_Round] = deque()
         self._put_off: set[int] = set()  # submissions that a tick left for the next one, by their identity
@@ -194,6 +195,8 @@ class Rounds:
             self._grow(run)
         if effects.is_short:
             self._ask()
+        if effects.has_memos:
+            self._dispatch()
 
     # ── when something fails ─────────────────────────────────────────────────────────────────────────────────
 

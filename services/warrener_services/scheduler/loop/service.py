@@ -29,12 +29,14 @@ from warrener.patience import Pauses
 from warrener.runtime.hidden_cancel import cancellations, heed_cancellation
 from warrener.runtime.listening import listen, read
 from warrener.store import Changes, Store, Transaction
+from warrener.store.dispatch import DISPATCH_SHARD
 from warrener_services.scheduler.engine import UNSENT_AT_ONCE, Engine
 from warrener_services.scheduler.tick.alerts import clocks_apart
 from warrener_services.scheduler.tick.terms import Terms
 
 from .apart import Apart, by
 from .crash_points import crash_point
+from .dispatching import Dispatching
 from .emitter import Emitter
 from .ends import tell_ends
 from .inlet import Inlet
@@ -85,6 +87,7 @@ class SchedulerService:
         self._moving = asyncio.Event()  # of this session: set when shards should come or go
         self._news = asyncio.Event()
         self._retiring = OldRuns(store, self._clock, keeping)
+        self._dispatching = Dispatching(self._engine, store, broker, self._clock, terms)
         self._apart = apart or by(store)
 
     async def run(self) -> None:
@@ -159,7 +162,7 @@ class SchedulerService:
             works = (
                 self._forget(), self._keep_run_times(), self._retiring.run(epochs), self._listen(),
                 self._tell_ends(), growing.run(), portions.run(), portions.draw(self._clock),
-                *(inlet.run() for inlet in inlets),
+                *(inlet.run() for inlet in inlets), *([self._dispatching.run()] if DISPATCH_SHARD in epochs else ()),
             )  # fmt: skip
             beside = [tasks.create_task(work) for work in works]
             await self._schedule(*inlets, growing, portions, news)
@@ -181,7 +184,7 @@ class SchedulerService:
                 rounds = Rounds(
                     self._engine, self._store, self._clock, emitter,
                     reported=reported, submitted=submitted, news=news, load=self._load,
-                    grow=growing.ask, ask=portions.ask,
+                    grow=growing.ask, ask=portions.ask, dispatch=self._dispatching.called.set,
                 )  # fmt: skip
                 await rounds.run(self._moving)
                 patience.reschedule(asyncio.get_running_loop().time() + _LAST_WORDS_S)

@@ -88,6 +88,10 @@ class Outgoing:
         self._woken: set[int] = set()
         self._run_events: list[tuple[RunId, str]] = []
         self._task_events: list[tuple[RunId, str]] = []  # as JSON: events are the most frequent messages
+        self.happened: list[tuple[str, RunId, str, str]] | None = None
+        """With subscriptions: the events in their order, as subject, run, state and the rest of their JSON."""
+        self.moved: set[tuple[str, str, datetime | None]] = set()
+        """Project, workflow and logical time of the runs with events."""
         self._more: dict[TaskRef, str] = {}
         """Further fields of the events of few tasks, as JSON."""
         self._moment = f"{now:%Y-%m-%dT%H:%M:%S.%f}Z"
@@ -159,7 +163,11 @@ class Outgoing:
         more = "" if run.parent is None else f',"parent":"{run.parent}","parent_n":{json.dumps(run.parent_n)}'
         if run.paused_at is not None:
             more += ',"paused":true'
-        self._run_events.append((run.id, f'{_whose(run.id, run)}"state":"{run.state}","at":"{self._moment}"{more}}}'))
+        rest = f'"state":"{run.state}","at":"{self._moment}"{more}}}'
+        self._run_events.append((run.id, whose(run.id, run) + rest))
+        self.moved.add((run.project, run.workflow, run.logical_time))
+        if self.happened is not None:
+            self.happened.append(("runs", run.id, run.state, rest))
 
     def tell_of(self, row: TaskRow, field: str, value: str) -> None:
         """Add a field to the next event of a task; `value` is JSON."""
@@ -176,6 +184,8 @@ class Outgoing:
             f'"at":"{self._moment}"{said}{self._more.pop(row.ref, "") if self._more else ""}}}'
         )
         self._task_events.append((row.run, rest))
+        if self.happened is not None:
+            self.happened.append(("tasks", row.run, row.state, rest))
 
     @property
     def told_runs(self) -> set[RunId]:
@@ -191,8 +201,8 @@ class Outgoing:
             self._answer(worker, BootId(boot), told)
         for events in _parcels(self._run_events, _EVENTS_A_MESSAGE):
             self.posted.append((shard_of(events[0][0]), self._events("runs", [event for _, event in events])))
-        whose = {run: _whose(run, runs.get(run)) for run in self.told_runs}
-        for written in _parcels([whose[run] + rest for run, rest in self._task_events], _EVENTS_A_MESSAGE):
+        heads = {run: whose(run, runs.get(run)) for run in self.told_runs}
+        for written in _parcels([heads[run] + rest for run, rest in self._task_events], _EVENTS_A_MESSAGE):
             self.loose.append(self._events("tasks", written))
         for shard in sorted(self._woken):  # to the owner alone: the others would spend a tick on nothing
             wake = Wake(shards=[shard])
@@ -255,7 +265,7 @@ class Outgoing:
         )  # fmt: skip
 
 
-def _whose(run_id: RunId, run: RunRow | None) -> str:
+def whose(run_id: RunId, run: RunRow | None) -> str:
     """Write the beginning of an event: its run, and the run's owner."""
     owner, key = (run.owner[:LONGEST_WORD], run.key[:LONGEST_WORD]) if run is not None else ("", "")
     within = "" if run is None or run.project == DEFAULT_PROJECT else f'"project":"{run.project}",'

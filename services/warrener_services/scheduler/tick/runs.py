@@ -7,7 +7,7 @@ from collections.abc import Set as AbstractSet
 from datetime import datetime, timedelta
 
 from warrener.ids import RunId, RunKey
-from warrener.runs import COUNTS_AS_CANCELLED, COUNTS_AS_FAILED, FINAL, HALTED, RunMove, RunState, ending, move_run
+from warrener.runs import COUNTS_AS_CANCELLED, FINAL, HALTED, RunMove, RunState, ending, move_run
 from warrener.states import State
 from warrener.store import Transaction
 from warrener.store.intents import Intent
@@ -168,7 +168,7 @@ class TickRuns:
         for row in finished:
             run = counted[row.run] = self[row.run]
             run.unfinished -= 1
-            run.failed += row.state in COUNTS_AS_FAILED and not row.excused
+            run.failed += row.has_failed and not row.excused
             if is_said(row.policy, "decides") and row.state is not State.SKIPPED:
                 run.outcome = RunState.SUCCEEDED if row.state is State.SUCCEEDED else RunState.FAILED
             run.cancelled += row.state in COUNTS_AS_CANCELLED

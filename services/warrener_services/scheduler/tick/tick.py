@@ -18,14 +18,15 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
 
+from warrener.dispatch.topics import task_name
 from warrener.errors import Cause
 from warrener.ids import AttemptRef, BootId, RunId, TaskRef, WorkerName
 from warrener.rules.alerts import Alert
 from warrener.rules.fleet.penalties import Penalty
 from warrener.rules.ordering import aged_level, level_of
-from warrener.runs import COUNTS_AS_FAILED
 from warrener.states import FINAL, IN_FLIGHT, Move, State, may, move
 from warrener.store import Changes, Transaction
+from warrener.store.dispatch import About, Memo
 from warrener.store.evidence import LogPiece, ParkedMessage
 from warrener.store.maps import MapRow
 from warrener.store.runs import RunRow
@@ -70,7 +71,7 @@ class Tick:
         self.retried: dict[TaskRef, AttemptRow] = {}
         """Attempts that failed in this tick, of tasks that are tried again."""
         self.doing: Hashable | None = None  # the row of the store that the tick works on
-        self._printed: dict[tuple[TaskRef, int, str, int], LogPiece] = {}
+        self.printed: dict[tuple[TaskRef, int, str, int], LogPiece] = {}
         self.companies: dict[BootId, set[TaskRef]] = {}  # lives that are over, with the attempts that they held
         self.adrift: set[RunId] = set()  # runs that lost an attempt because its worker fell silent
         self.planning = 0  # the cost of planning, as `Work` counts it
@@ -97,6 +98,7 @@ class Tick:
         self._grown: set[RunId] = set()  # runs that got some of these besides tasks that they had before
         self._changed: dict[TaskRef, TaskChange] = {}
         self._answered_for: set[int] = set()
+        self.unbegun: list[TaskRow] = []  # new items with data, which begin like other tasks
         self.files = TickFiles(book, tx)
         self.overdue: dict[TaskRef, tuple[TaskRow, str | None]] = {}  # ready after their grace, with the last need
         self.lifted: dict[TaskRef, int] = {}
@@ -121,6 +123,10 @@ class Tick:
         """Return the tasks of a run that this tick has changed or made."""
         changed = [change.row for ref, change in self._changed.items() if ref.run == run]
         return changed + [row for row in self._new_tasks.values() if row.run == run]
+
+    @property
+    def made(self) -> Iterable[TaskRow]:
+        return self._new_tasks.values()
 
     def note(self, row: TaskRow) -> None:
         """Remember the store's values of a task before its first change in this tick."""
@@ -149,10 +155,12 @@ class Tick:
                 self.freed.add(row.run)
         if after in FINAL:
             row.due_at, row.finished_at = None, self.now
-            if after in COUNTS_AS_FAILED and is_said(row.policy, "allow_failure"):
+            if row.has_failed and is_said(row.policy, "allow_failure"):
                 row.excused = True
             self.finished.append(row)
             self.ended[row.ref] = row
+            if "dispatched" in row.policy:  # also if the row is damaged: it may lead others
+                self.memo(About.LEFT, task_name(row.ref))
             self.book.deaths.pop(row.ref, None)
             self.book.silences.pop(row.ref, None)
         if after not in IN_FLIGHT:
@@ -258,7 +266,7 @@ class Tick:
         for one in (*changes.new_maps, *changes.maps):
             if one.is_open:
                 self.book.maps.add(OpenMap(one))
-        for name in ("new_items", "old_items", "attempts", "alerts", "wanted", "interventions", "pardoned"):
+        for name in ("new_items", "old_items", "attempts", "alerts", "wanted", "interventions", "pardoned", "memos"):
             getattr(self.changes, name).extend(getattr(changes, name))
 
     def open_tasks(self, run: RunRow, stored: Sequence[TaskRow], limit: int) -> list[TaskRow]:
@@ -358,23 +366,15 @@ class Tick:
         """Tell whether the end of a task is in the counts of its run."""
         return not any(row is one for one in self.finished[self._counted :])
 
-    # ── what was printed ─────────────────────────────────────────────────────────────────────────────────────
-
-    def keep_printed(self, piece: LogPiece) -> None:
-        """Keep a piece of a log.
-
-        Of several pieces with one beginning the longest stays: a worker's next life cuts anew.
-        """
-        place = (TaskRef(piece.run, piece.n), piece.attempt, piece.stream, piece.start)
-        known = self._printed.get(place)
-        if known is None or len(known.text) < len(piece.text):
-            self._printed[place] = piece
-
     # ── admins ───────────────────────────────────────────────────────────────────────────────────────────────
 
     def alert(self, alert: Alert) -> None:
         """Alert the admins when this tick is committed; an open alert is only counted once more."""
         self.changes.alerts.append((alert, self.now))
+
+    def memo(self, about: About, subject: str, body: str = "") -> None:
+        """Tell the dispatcher when this tick is committed."""
+        self.changes.memos.append(Memo(0, about, subject, body, self.now))
 
     def tell_faults(self) -> None:
         """Alert the rows that were left aside since the last tick, and those that the store could not read."""
@@ -422,7 +422,7 @@ class Tick:
             tasks=list(self._changed.values()),
             posted=self.out.posted,
             sent=sent,
-            logs=list(self._printed.values()),
+            logs=list(self.printed.values()),
             usage=list(self.usage.values()),
             strays=self.book.first_strays(self.changes.strays),
             penalties=[one for _, one in sorted(self.penalties.items()) if one is not None],

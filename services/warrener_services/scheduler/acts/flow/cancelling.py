@@ -9,6 +9,7 @@ from warrener.kinds import Kind
 from warrener.lanes import app_of
 from warrener.states import Move, State
 from warrener.store.tasks import TaskRow
+from warrener_services.scheduler.acts.dispatch.attempts import stop_job
 from warrener_services.scheduler.book.soundness import fault_of
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -31,6 +32,8 @@ def cancel_task(tick: Tick, row: TaskRow, reason: str | None, *, everything: boo
         tick.book.maps.look_at(row.ref)
         return
     if was is State.DEFERRED and row.kind == Kind.WORKFLOW and stop_child(tick, row, reason, everything=everything):
+        return
+    if was is State.DEFERRED and not everything and fault_of(row) is None and stop_job(tick, row):
         return
     if was in (State.WAITING, State.READY, State.DEFERRED):
         tick.move(row, Move.CANCEL, cause=Cause.CANCELLED, message=reason)

@@ -22,6 +22,7 @@ from warrener.workflows.definition import MOST_WITHIN, Definition
 from warrener.workflows.fields.policy import is_said, policy_of
 from warrener.workflows.mending.revision import has_grown_from
 from warrener.workflows.submission import Planner, make_run
+from warrener_services.scheduler.acts.dispatch.products import succeed
 from warrener_services.scheduler.acts.large_runs import is_large
 from warrener_services.scheduler.acts.placing.bodies import next_body, policy_for
 from warrener_services.scheduler.acts.submissions import expand
@@ -54,7 +55,7 @@ def begin_child(tick: Tick, row: TaskRow) -> None:
         child = before  # a person was quicker
     elif before.state == RunState.SUCCEEDED and (row.tries or _was_mended(tick, row, before)):
         output = _outputs(tick, before)
-        tick.move(row, Move.DECIDE, cause=None, message=None, output=output, **_next_attempt(tick, row))
+        succeed(tick, row, Move.DECIDE, cause=None, message=None, output=output, **_next_attempt(tick, row))
         return
     else:
         child = _new_child(tick, row)
@@ -66,7 +67,8 @@ def begin_child(tick: Tick, row: TaskRow) -> None:
 def _priority(tick: Tick, row: TaskRow) -> int | None:
     """Return the priority of the run that works for a task; None if the tasks there keep their own."""
     parent = tick.runs.named({row.run})[row.run]
-    return None if parent.priority is None and row.priority == DEFAULT_PRIORITY else row.priority
+    priority = (policy_of(row.policy).own or row).priority
+    return None if parent.priority is None and priority == DEFAULT_PRIORITY else priority
 
 
 def pass_urgency_down(tick: Tick, row: TaskRow, *, with_priority: bool = True) -> None:
@@ -161,6 +163,8 @@ def _new_child(tick: Tick, row: TaskRow) -> RunRow:
         raise TaskFailed(Cause.TEMPLATE, f"task '{row.name}': {says}; {MOST_WITHIN:,} are taken at most")
     tick.runs.define(definition)
     tick.runs.add(child)
+    if policy_of(row.policy).own is not None:
+        tick.changes.wanted.append(Wish(child.id, "lend", tick.now))
     if is_large(plan):
         tick.runs.grow(child)
     else:
@@ -198,7 +202,7 @@ def end_parent(tick: Tick, child: RunRow) -> None:
     if child.state == RunState.SUCCEEDED:
         output = _outputs(tick, child)
         if not begins_again(tick, row, output):
-            tick.move(row, Move.DECIDE, cause=None, message=None, output=output)
+            succeed(tick, row, Move.DECIDE, cause=None, message=None, output=output)
         return
     cause, how = Cause.ERROR, "was cancelled" if child.state == RunState.CANCELLED else "has failed"
     if row.cause == Cause.TIMEOUT:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from warrener.ids import TaskRef
-from warrener.runs import COUNTS_AS_FAILED, HALTED, so_far
+from warrener.runs import HALTED, so_far
 from warrener.states import FINAL, Move, SkipReason
 from warrener.store.intents import EVERYTHING, Wish
 from warrener.store.runs import RunRow
@@ -51,7 +51,7 @@ def _has_lost(tick: Tick, run: RunRow) -> bool:
     """Tell whether a failure stands: no task that may still make up for it waits or runs."""
     stored = map(tick.row, tick.tx.tasks.first_of_run(run.id, _FAILURES))
     rows = {row.ref: row for row in (*stored, *tick.finished) if row.run == run.id}
-    failed = {ref for ref, row in rows.items() if row.state in COUNTS_AS_FAILED and not row.excused}
+    failed = {ref for ref, row in rows.items() if row.has_failed and not row.excused}
     awaited = {
         TaskRef(run.id, upstream)
         for upstream, condition, loaded in tick.tx.tasks.successors(failed)

@@ -84,7 +84,7 @@ def _parts(changes: Changes, run: RunRow | None) -> Iterator[ReopenedPart]:
         tasks=rest, attempts=[one for change in rest for one in attempts[change.row.n]], maps=changes.maps,
         new_maps=changes.new_maps, new_items=changes.new_items, old_items=changes.old_items,
         alerts=[one for some in alerts.values() for one in some], wanted=changes.wanted,
-        interventions=changes.interventions, pardoned=changes.pardoned,
+        interventions=changes.interventions, pardoned=changes.pardoned, memos=changes.memos,
     )  # fmt: skip
     yield ReopenedPart(last, run, last=True)
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
+from warrener.dispatch.topics import ANSWER
 from warrener.errors import Cause
 from warrener.ids import RunId, TaskRef
 from warrener.kinds import Kind
@@ -19,9 +20,10 @@ from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
 from warrener.values.bounds import storable
 from warrener.values.json_text import compact
-from warrener.workflows.fields.policy import is_said
+from warrener.workflows.fields.policy import APPROVED, is_said
 from warrener.workflows.packed import cases_of
 from warrener.workflows.throttles import works_within
+from warrener_services.scheduler.acts.dispatch.loans import lend
 from warrener_services.scheduler.acts.large_runs import LARGE_TASKS
 from warrener_services.scheduler.acts.placing.concurrency import in_the_way
 from warrener_services.scheduler.acts.placing.keeping import reline
@@ -42,9 +44,8 @@ from .reopening import (
     reopen,
     with_maps,
 )
-from .repeating import APPROVED
 from .revising import refuse_large, revise, take_new_form
-from .successors import is_asking, stand_in_line
+from .successors import is_asking, is_idle, stand_in_line
 
 AT_ONCE = 1_000
 """How many tasks of a run a tick cancels, besides those in the book."""
@@ -94,7 +95,7 @@ def carry_out(tick: Tick, run: RunRow, intent: Intent) -> bool:
             return False
     except Unfit as error:
         problem = storable(str(error))  # it may repeat what somebody has sent
-    if intent.what not in ("release", "reline"):
+    if intent.what not in ("release", "reline", "lend"):
         _keep(tick, intent, problem)
     return True
 
@@ -164,7 +165,7 @@ def _halt(tick: Tick, run: RunRow, intent: Intent) -> bool:
     rows, are_all = _some_open(tick, run, AT_ONCE + busy + len(tick.tx.runs.children_of(run.id)))
     rows = [row for row in rows if not is_said(row.policy, "closes") and not is_said(row.policy, "cleans")]
     if not everything:
-        rows = [row for row in rows if row.state not in IN_FLIGHT and not works_within(row)]
+        rows = [row for row in rows if row.state not in IN_FLIGHT and not works_within(row) and row.cause != ANSWER]
         cut_short = {row.parent for row in rows}
         rows = [row for row in rows if not are_all or row.n in cut_short or not _has_all_items(tick, row)]
     for row in rows:
@@ -299,7 +300,7 @@ def _skip(tick: Tick, run: RunRow, intent: Intent) -> bool:
     if run.state in (RunState.ACCEPTED, RunState.CANCELLING):
         raise Unfit(f"the run is {run.state}")
     row = _task(tick, run, intent)
-    if row.state in (*IN_FLIGHT, State.SUCCEEDED, State.SKIPPED, State.DEFERRED) and not is_asking(row):
+    if row.state in (*IN_FLIGHT, State.SUCCEEDED, State.SKIPPED, State.DEFERRED) and not is_idle(row):
         raise Unfit(f"only a task that waits or has failed can be skipped; the state of {row.name} is {row.state}")
     if row.kind == Kind.SWITCH and detail.get("succeeded"):
         _refuse_other_case(row, detail.get("output"))
@@ -350,8 +351,8 @@ def _refuse_large_at_work(run: RunRow) -> None:
 def _pass_over(tick: Tick, row: TaskRow, as_succeeded: Mapping[str, Any] | None) -> None:
     if row.state is State.READY:
         tick.move(row, Move.HOLD, due_at=None)
-    elif is_asking(row):
-        tick.move(row, Move.UNDEFER, message=None)
+    elif is_idle(row):
+        tick.move(row, Move.UNDEFER, cause=None, message=None)
     if as_succeeded is not None:
         tick.move(row, Move.DECIDE, **as_succeeded)
     else:
@@ -418,6 +419,7 @@ _ACTS: Mapping[str, Callable[[Tick, RunRow, Intent], bool]] = {
     "reject": _answer,
     "halt": _halt,
     "reline": reline,
+    "lend": lend,
     "pause": lambda tick, run, _: pause(tick, run),
     "resume": lambda tick, run, _: resume(tick, run),
     "release": lambda tick, run, _: run.state in FINAL or let_go(tick, run),

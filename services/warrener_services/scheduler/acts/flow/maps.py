@@ -26,6 +26,7 @@ from warrener.workflows.fields.policy import is_said, policy_of
 from warrener.workflows.items import MAX_ITEMS_CHARACTERS, Part, cut, items_of, key_of, read_part
 from warrener.workflows.packed import Ends, context_of, is_wanted, open_section, rendered
 from warrener.workflows.templates.filters import Budget, TemplateProblem
+from warrener_services.scheduler.acts.dispatch.products import succeed
 from warrener_services.scheduler.acts.sections import written
 from warrener_services.scheduler.book.maps import OpenMap, Pattern
 from warrener_services.scheduler.book.soundness import sound
@@ -82,7 +83,7 @@ def _find_and_open(tick: Tick, row: TaskRow, fields: dict[str, Any], context: di
 
 def _open(tick: Tick, row: TaskRow, fields: dict[str, Any], size: int, at_hand: list[Json]) -> None:
     if not size:
-        tick.move(row, Move.DECIDE, cause=None, output="[]")
+        succeed(tick, row, Move.DECIDE, cause=None, output="[]")
         return
     first = _free_number(tick, row.run)
     _add(tick, OpenMap(MapRow(row.run, row.n, row.shard, first, size), bounds_of(fields), items=at_hand))
@@ -410,6 +411,10 @@ def _begin(tick: Tick, one: OpenMap, pattern: Pattern, item: Json) -> None:
         if not is_wanted(packed, pattern.ends, named, work=tick.effort()):
             tick.move(row, Move.SKIP, cause=SkipReason.WHEN, message=f"its condition does not hold: {fields['when']}")
             return
+        if "item_data" in packed:
+            _leave_open(tick, row, open_section(packed, item))
+            tick.unbegun.append(row)
+            return
         row.section = written(row, rendered(packed, pattern.ends, named, work=tick.effort()))
         if packed.get("attempt"):  # each attempt is filled in anew
             _leave_open(tick, row, open_section(packed, item))
@@ -436,7 +441,7 @@ def _end(tick: Tick, one: OpenMap) -> None:
         tick.move(task, Move.CANCEL)
         return
     if is_tolerated(row, one.bounds):
-        tick.move(task, Move.DECIDE, cause=None)
+        succeed(tick, task, Move.DECIDE, cause=None)
         return
     allowed = f"; tolerate allows {one.bounds.tolerate}" if one.bounds.tolerate else ""
     tick.move(task, Move.FAIL, cause=None, message=f"{row.failed:,} of its {row.size:,} items failed{allowed}")

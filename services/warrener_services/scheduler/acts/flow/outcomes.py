@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Sequence
 
-from warrener.runs import COUNTS_AS_CANCELLED, COUNTS_AS_FAILED, RunState, SoFar, so_far
+from warrener.runs import COUNTS_AS_CANCELLED, RunState, SoFar, so_far
 from warrener.states import FINAL, Move, SkipReason, State
 from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
@@ -40,7 +40,7 @@ def recall_outcome(tick: Tick, run: RunRow, rows: Iterable[TaskRow], again: Sequ
     aborted = _aborted_as(work)
     run.outcome = run.outcome or aborted
     outcome = so_far(
-        failed=sum(row.state in COUNTS_AS_FAILED and not row.excused for row in work),
+        failed=sum(row.has_failed and not row.excused for row in work),
         cancelled=sum(row.state in COUNTS_AS_CANCELLED for row in work),
         outcome=aborted,
     )

@@ -22,6 +22,7 @@ from warrener.workflows.fields.policy import is_said
 from warrener.workflows.items import Part, read_part
 from warrener.workflows.mending.forms import list_of
 from warrener.workflows.packed import open_section
+from warrener_services.scheduler.acts.dispatch.waiting import forget_passed
 from warrener_services.scheduler.tick.tick import Tick
 
 from .children import pass_urgency_down
@@ -83,6 +84,7 @@ def reform_queued(tick: Tick, its_map: TaskRow, items: Iterable[TaskRow]) -> Non
         else:
             take_urgency(tick, row, its_map)
     for row in queued:
+        forget_passed(tick, row)
         if row.state is State.READY:
             tick.move(row, Move.HOLD, due_at=None)
     reform_items(tick, its_map, queued)

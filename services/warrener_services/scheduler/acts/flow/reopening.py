@@ -13,7 +13,7 @@ from warrener.errors import Cause
 from warrener.ids import TaskRef
 from warrener.rules.behind import all_behind
 from warrener.rules.joins import BEGAN, EACH, WELL, Join, Verdict, verdict_on
-from warrener.runs import COUNTS_AS_CANCELLED, COUNTS_AS_FAILED, HALTED, RunMove, SoFar
+from warrener.runs import COUNTS_AS_CANCELLED, HALTED, RunMove, SoFar
 from warrener.runs import FINAL as FINAL_RUNS
 from warrener.states import FINAL, IN_FLIGHT, Move, SkipReason, State, move
 from warrener.store.maps import MapRow
@@ -22,6 +22,8 @@ from warrener.store.tasks import TaskRow
 from warrener.workflows.definition import Definition
 from warrener.workflows.fields.policy import is_said, policy_of
 from warrener.workflows.submission import facts_of
+from warrener_services.scheduler.acts.dispatch.products import promise
+from warrener_services.scheduler.acts.dispatch.waiting import forget_passed
 from warrener_services.scheduler.acts.placing.lost_sites import leave_if_lost
 from warrener_services.scheduler.book.soundness import fault_of
 from warrener_services.scheduler.tick.alerts import task_reopened
@@ -32,7 +34,7 @@ from .outcomes import recall_outcome, skip_undo
 from .readers import is_reader
 from .reforming import reform_items
 from .repeating import begin_anew
-from .successors import case_of, is_asking, is_joining, stand_in_line, take_in
+from .successors import case_of, is_idle, is_joining, stand_in_line, take_in
 
 _ENDS_ASKED = re.compile(r"\btasks\s*[.\[]")
 _NOTHING: Mapping[int, Callable[[], None]] = {}
@@ -133,7 +135,7 @@ class Course:
         return [
             row
             for n, row in self.rows.items()
-            if (n in again and (row.state in IN_FLIGHT or (row.state is State.DEFERRED and not is_asking(row))))
+            if (n in again and (row.state in IN_FLIGHT or (row.state is State.DEFERRED and not is_idle(row))))
             or (row.parent in again and row.state not in FINAL)
         ]
 
@@ -329,11 +331,11 @@ def _close_later(run: RunRow, course: Course, again: set[int]) -> set[int]:
 def _count_out(run: RunRow, rows: Mapping[int, TaskRow], again: set[int]) -> None:
     """Take ended tasks out of the counts of their run."""
     if run.state in FINAL_RUNS:  # its counts say nothing of tasks that were opened before
-        run.failed = sum(row.state in COUNTS_AS_FAILED and not row.excused for row in rows.values())
+        run.failed = sum(row.has_failed and not row.excused for row in rows.values())
         run.cancelled = sum(row.state in COUNTS_AS_CANCELLED for row in rows.values())
     for row in map(rows.__getitem__, again):
         run.unfinished += row.state in FINAL
-        run.failed -= row.state in COUNTS_AS_FAILED and not row.excused
+        run.failed -= row.has_failed and not row.excused
         run.cancelled -= row.state in COUNTS_AS_CANCELLED
 
 
@@ -417,7 +419,7 @@ def _reopen(tick: Tick, row: TaskRow, unmet: int) -> None:
         tick.end_attempt(row, _ENDS.get(row.state, Move.FAIL), row.cause, row.message or "", row.exit_code)
     if row.state is State.READY:
         tick.move(row, Move.HOLD)
-    elif row.state is State.DEFERRED:  # it waits for a person
+    elif row.state is State.DEFERRED:  # it is idle
         tick.move(row, Move.UNDEFER)
     if row.state is not State.WAITING:
         tick.move(row, Move.REOPEN)
@@ -425,6 +427,8 @@ def _reopen(tick: Tick, row: TaskRow, unmet: int) -> None:
     for name, value in _BEGINNING.items():
         setattr(row, name, value)
     row.unmet = unmet
+    forget_passed(tick, row)
+    promise(tick, row)
     if is_said(row.policy, "repeats") and not is_reader(row):
         begin_anew(tick, row)
 

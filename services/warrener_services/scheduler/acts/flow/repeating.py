@@ -10,7 +10,7 @@ from warrener.errors import Cause, TaskFailed
 from warrener.states import Move, State
 from warrener.store.tasks import TaskRow
 from warrener.values.json_text import Json, compact
-from warrener.workflows.fields.policy import is_said, policy_of
+from warrener.workflows.fields.policy import APPROVED, is_said, policy_of
 from warrener.workflows.fields.repeat import FIRST
 from warrener.workflows.packed import is_done
 from warrener_services.scheduler.tick.tick import Tick
@@ -19,8 +19,6 @@ from .readers import is_reader, keep_page
 
 _SOON = timedelta(seconds=1)
 """When a job that asks to be continued begins again: one that does so at once must not keep a scheduler busy."""
-APPROVED = "approved"
-"""The cause that a task has for a moment, between a person's answer and its line."""
 
 
 def begins_again(tick: Tick, row: TaskRow, output: str) -> bool:

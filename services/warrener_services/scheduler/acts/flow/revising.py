@@ -27,6 +27,7 @@ from warrener.workflows.mending.forms import has_other_course, has_other_form, h
 from warrener.workflows.mending.revision import added_in
 from warrener.workflows.planning import Plan, TaskPlan
 from warrener.workflows.submission import facts_of
+from warrener_services.scheduler.acts.dispatch.waiting import forget_passed, packed_of
 from warrener_services.scheduler.acts.flow.reforming import keep_ages
 from warrener_services.scheduler.acts.large_runs import LARGE_TASKS, task_row
 from warrener_services.scheduler.acts.placing.paths import longest_paths
@@ -37,7 +38,7 @@ from .maps import close_map, forget_items, keep_items, map_row
 from .outcomes import looks_back, recall_outcome
 from .reforming import fits_its_items, has_list, reform_queued, take_urgency
 from .reopening import Course, Unfit, refuse_busy, reopen, with_another_list
-from .successors import is_asking, is_joining
+from .successors import is_idle, is_joining
 
 Edge = tuple[int, int, str | None]
 """The number of a task, that of one that needs it, and the condition of the edge."""
@@ -177,7 +178,7 @@ def _go_on_with(tick: Tick, revision: Revision, rows: Iterable[TaskRow], reworke
 
 def _has_begun(row: TaskRow) -> bool:
     """Tell whether a task has begun; one that a person runs again, and that waits for its needs, has not."""
-    if is_asking(row):
+    if is_idle(row):
         return False
     if row.state is State.SKIPPED and row.message == _TAKEN_OUT:
         return False  # it may come back
@@ -283,14 +284,20 @@ def _reshape(tick: Tick, row: TaskRow, revision: Revision) -> None:
     if not (task.templated and "for_each" in task.section):  # it may have been a map
         close_map(tick, row.ref)
         forget_items(tick, row)
-    like = revision.row_of(row.name)
+    like, awaited = revision.row_of(row.name), packed_of(row).get("awaited")  # the items of a map may go on with it
+    forget_passed(tick, row)
     if row.state is State.READY:
         tick.move(row, Move.HOLD, due_at=None)  # its place in the line depends on what changes
     row.kind, row.lane, row.limits, row.site, row.policy, row.priority, row.weight = (
         like.kind, like.lane, like.limits, like.site, like.policy, like.priority, like.weight,
     )  # fmt: skip
     row.minus_path_s, row.level, row.deadline_at = like.minus_path_s, like.level, like.deadline_at
-    tick.rewrite(row, task.text, templated=task.templated)
+    text = (
+        compact({**task.section, "awaited": awaited})
+        if awaited and "awaits" in task.section.get("data", ())
+        else task.text
+    )
+    tick.rewrite(row, text, templated=task.templated)
 
 
 def _connect(tick: Tick, run: RunRow, before: Course, after: Course) -> None:
@@ -319,7 +326,7 @@ def _take_out(tick: Tick, run: RunRow, row: TaskRow) -> None:
     """Skip a task that the new definition does not have; one that has begun ends as it will."""
     if row.state is State.READY:
         tick.move(row, Move.HOLD, due_at=None)
-    elif is_asking(row):
+    elif is_idle(row):
         tick.move(row, Move.UNDEFER)
     if row.state is State.WAITING:
         if run.closing is not None and is_said(row.policy, "closes"):

@@ -11,11 +11,11 @@ from warrener.errors import Cause, TaskFailed
 from warrener.ids import TaskRef
 from warrener.kinds import Kind
 from warrener.rules.joins import BEGAN, CASE, EACH, WELL, Fate, Verdict, join, verdict_on
-from warrener.runs import COUNTS_AS_FAILED
 from warrener.states import Move, SkipReason, State
 from warrener.store.tasks import TaskRow
-from warrener.workflows.fields.policy import is_said, policy_of
+from warrener.workflows.fields.policy import APPROVED, is_said, policy_of
 from warrener.workflows.packed import Ends, chosen_case, is_wanted, rendered
+from warrener_services.scheduler.acts.dispatch.waiting import give_token, has_awaited, is_blocked, may_work
 from warrener_services.scheduler.acts.sections import written
 from warrener_services.scheduler.book.soundness import fault_of
 from warrener_services.scheduler.tick.alerts import task_recovered
@@ -25,7 +25,6 @@ from .children import begin_child, cancel_child
 from .damaged import fail_damaged
 from .holding import release_held
 from .maps import begin_items, close_map, end_item, forget_items, map_row, open_map
-from .repeating import APPROVED
 
 ASKS = "it waits for a person: warrener approve"
 """The message of a task that waits to be approved."""
@@ -38,6 +37,9 @@ def follow(tick: Tick) -> None:
     while True:
         release_held(tick, stand_in_line)
         begin_items(tick)
+        unbegun, tick.unbegun = tick.unbegun, []
+        for row in unbegun:
+            stand_in_line(tick, row)
         _begin_chains(tick)
         if tick.followed == len(tick.finished) and not tick.opened:
             return
@@ -143,6 +145,11 @@ def is_asking(row: TaskRow) -> bool:
     return row.state is State.DEFERRED and row.message == ASKS
 
 
+def is_idle(row: TaskRow) -> bool:
+    """Tell whether a task is deferred before its work: for a person, for its conditions, or for the cache."""
+    return is_asking(row) or is_blocked(row)
+
+
 def take_in(tick: Tick, need: TaskRow, condition: str | None, row: TaskRow) -> None:
     """Take in the end of one need of a task, which may decide its fate."""
     if condition == EACH and is_followed(tick, need):
@@ -203,7 +210,7 @@ def _recover(tick: Tick, handler: TaskRow) -> None:
 
 def _excuse(tick: Tick, row: TaskRow, handler: TaskRow) -> None:
     """Excuse the failure of a task, if it failed; whichever of the two ended first."""
-    if row.state not in COUNTS_AS_FAILED or row.excused:
+    if not row.has_failed or row.excused:
         return
     tick.note(row)
     row.excused = True
@@ -220,28 +227,36 @@ def stand_in_line(tick: Tick, row: TaskRow) -> None:
         row.due_at = tick.now
         tick.book.look_by(tick.now)
         return
-    if row.templated and not row.tries:  # what was open is decided before the first try
-        packed = json.loads(row.section)
+    if row.templated:
+        give_token(tick, row)
         try:
-            ends = tick.ends_of(row.run, packed)
-            if not is_wanted(packed, ends, work=tick.effort()):
-                message = f"its condition does not hold: {packed['when']}"
-                tick.move(row, Move.SKIP, cause=SkipReason.WHEN, message=message)
+            if not row.tries and not _fill_in(tick, row):  # what was open is decided before the first try
                 return
-            if "for_each" in packed or row.kind == Kind.SWITCH:
-                # A map that a person retries has waited before.
-                if tick.book.maps.get(row.ref) is not None or may_begin(tick, row):
-                    _decide(tick, row, packed, ends)
-                return
-            attempt = tick.terms.next_attempt(row)
-            section = written(row, rendered(packed, ends, attempt=attempt, work=tick.effort()))
         except TaskFailed as error:
             tick.move(row, Move.FAIL, cause=Cause.TEMPLATE, message=str(error))
             return
-        if not packed.get("attempt"):
-            tick.rewrite(row, section, templated=False)
-    if may_begin(tick, row):
+    if may_begin(tick, row) and (not row.templated or may_work(tick, row)):
         _begin(tick, row)
+
+
+def _fill_in(tick: Tick, row: TaskRow) -> bool:
+    """Decide what was left open; return whether the task goes on to its work. Raises TaskFailed(TEMPLATE)."""
+    packed = json.loads(row.section)
+    ends = tick.ends_of(row.run, packed)
+    if not is_wanted(packed, ends, work=tick.effort()):
+        tick.move(row, Move.SKIP, cause=SkipReason.WHEN, message=f"its condition does not hold: {packed['when']}")
+        return False
+    has_waited = tick.book.maps.get(row.ref) is not None  # a map that a person retries
+    if not has_waited and not has_awaited(tick, row, packed, ends):
+        return False
+    if "for_each" in packed or row.kind == Kind.SWITCH:
+        if has_waited or may_begin(tick, row):
+            _decide(tick, row, packed, ends)
+        return False
+    section = written(row, rendered(packed, ends, attempt=tick.terms.next_attempt(row), work=tick.effort()))
+    if not packed.get("attempt"):
+        tick.rewrite(row, section, templated=False)
+    return True
 
 
 def _decide(tick: Tick, row: TaskRow, packed: dict[str, Any], ends: Ends) -> None:

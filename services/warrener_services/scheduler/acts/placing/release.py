@@ -22,6 +22,7 @@ from warrener.states import Move
 from warrener.store.tasks import TaskRow
 from warrener.workflows.fields.policy import policy_of
 from warrener.workflows.matching import names_of_task
+from warrener_services.scheduler.acts.dispatch.circuits import orders_allowed
 from warrener_services.scheduler.acts.large_runs import UNKNOWN_S
 from warrener_services.scheduler.acts.placing.allowance import Allowance
 from warrener_services.scheduler.acts.placing.bodies import body_of, fault_of_next
@@ -67,13 +68,19 @@ def release(tick: Tick) -> None:
             else:
                 book.lanes[lane].reservations, book.lanes[lane].is_cut_short = {}, False
     for _, lane, workers, is_crowded in sorted(turns, key=itemgetter(0, 1)):  # lanes may want the same limit
-        _Release(tick, lane, workers, is_crowded=is_crowded).run()
+        most = orders_allowed(tick, lane) if book.dispatch.circuits else None
+        if most != 0:
+            _Release(tick, lane, workers, is_crowded=is_crowded, most=most).run()
 
 
 class _Release:
     """The release of one lane."""
 
-    def __init__(self, tick: Tick, lane: Lane, workers: Sequence[KnownWorker], *, is_crowded: bool) -> None:
+    def __init__(
+        self, tick: Tick, lane: Lane, workers: Sequence[KnownWorker], *, is_crowded: bool, most: int | None
+    ) -> None:
+        """`most`: how many tasks its open circuit lets through."""
+        self._most = most
         self._tick, self._book, self._lane, self._workers = tick, tick.book, lane, workers
         self._lines, self._load = tick.book.lines.lanes[lane], tick.book.lanes[lane]
         self._allowance = Allowance(tick, lane, workers)
@@ -149,8 +156,8 @@ class _Release:
         `had`: its reserved worker. `lifted`: the floor has chosen it, before tasks of this priority.
         """
         tick, book, allowance = self._tick, self._book, self._allowance
-        if row is None:
-            return self._run_dry(line)
+        if row is None or len(self._ordered) == self._most:
+            return row is None and self._run_dry(line)
         profile = self._profile(row)
         if profile is None or self._is_held_back(line, row, profile):
             self._steps += 1

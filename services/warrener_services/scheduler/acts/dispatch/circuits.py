@@ -1,0 +1,66 @@
+"""Circuits in a tick: the lanes of an open one get no orders but probes, and typed faults cost no retry."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from itertools import takewhile
+
+from warrener.errors import Cause
+from warrener.rules.data.circuits import Circuit, circuit_of
+from warrener.states import Move, State
+from warrener.store.dispatch import About
+from warrener.store.tasks import TaskRow
+from warrener_services.scheduler.tick.tick import Tick
+
+from .waiting import attempt_again
+
+MOST_FAULTS = 10
+"""A task fails after so many typed faults in a row while its circuit is closed: the target is not to blame then."""
+_HEARD_WITHIN = timedelta(seconds=2)
+_WHILE_OPEN = "its circuit is open: "
+
+
+def orders_allowed(tick: Tick, lane: str) -> int | None:
+    """Return how many tasks of a lane its circuit lets through; None if it is closed."""
+    news = tick.book.dispatch
+    circuit = news.circuits.get(circuit_of(lane) or "")
+    if circuit is None or circuit.opened_at is None:
+        return None
+    if circuit.prober in tick.book.epochs and news.probed.get(circuit.name) != circuit.try_at:
+        news.probed[circuit.name] = circuit.try_at
+        return 1
+    if news.asked.get(circuit.name) != news.read_at and circuit.may_probe(tick.now):
+        news.asked[circuit.name] = news.read_at
+        flying = (row.ordered_at for row in tick.book.in_flight.values() if row.lane == lane)
+        if not any(ordered_at and ordered_at > circuit.at for ordered_at in flying):
+            tick.memo(About.PROBE, circuit.name, str(min(tick.book.epochs)))
+    return 0
+
+
+def note_answer(tick: Tick, row: TaskRow) -> None:
+    """Close the circuit of an attempt that began after the last fault, and has reached its target."""
+    circuit = tick.book.dispatch.circuits.get(circuit_of(row.lane) or "")
+    if circuit is not None and (
+        circuit.opened_at is None or (circuit.try_at and (row.ordered_at or tick.now) > circuit.at)
+    ):
+        del tick.book.dispatch.circuits[circuit.name]
+        tick.memo(About.UP, circuit.name)
+
+
+def waits_for_target(tick: Tick, row: TaskRow, says: str) -> bool:
+    """Count a typed fault, and let its task wait; return False if it has to end instead."""
+    name = circuit_of(row.lane)
+    if name is None or row.state is State.CANCELLING:
+        return False
+    circuits = tick.book.dispatch.circuits
+    circuit = circuits[name] = circuits.get(name, Circuit(name, tick.now)).after_fault(says, tick.now)
+    tick.memo(About.DOWN, name, says)
+    if circuit.opened_at is None and row.attempt >= MOST_FAULTS:
+        last = takewhile(lambda one: one.ended == Move.REPEAT, reversed(tick.tx.tasks.attempts(row.ref)))
+        if (
+            sum(one.cause == Cause.TARGET_DOWN and not (one.message or "").startswith(_WHILE_OPEN) for one in last) + 1
+            >= MOST_FAULTS
+        ):
+            return False
+    attempt_again(tick, row, Cause.TARGET_DOWN, _WHILE_OPEN * bool(circuit.opened_at) + says, _HEARD_WITHIN)
+    return True

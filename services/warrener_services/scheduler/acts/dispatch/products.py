@@ -1,0 +1,70 @@
+"""The products of tasks: promised when a task is made, and announced in the transaction of its success."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any
+
+from warrener.dispatch.topics import place_of, task_name
+from warrener.errors import Cause, TaskFailed
+from warrener.states import FINAL, Move, State
+from warrener.store.dispatch import ANY, About
+from warrener.store.tasks import TaskRow
+from warrener.values.json_text import compact
+from warrener.workflows.data.filling import product_of, text_of
+from warrener.workflows.packed import context_of
+from warrener.workflows.templates.filters import Budget
+from warrener.workflows.templates.templates import compile_template
+from warrener_services.scheduler.tick.tick import Tick
+
+from .waiting import packed_of, runs_around
+
+
+def promise(tick: Tick, row: TaskRow) -> None:
+    """Tell the dispatcher which partitions a task will make, so that their waiters lend its run their urgency."""
+    if "dispatched" not in row.policy or row.parent is not None or row.state in FINAL:
+        return
+    packed, places = packed_of(row), []
+    for one in packed["data"].get("produces") or packed.get("item_data", {}).get("produces", ()):
+        try:
+            path = text_of(
+                compile_template(one["dataset"]), context_of(packed, {}), Budget(work=tick.effort()), "dataset"
+            )
+        except ValueError:  # it depends on an output
+            path = f"{one['dataset'].partition('/')[0]}/{ANY}"
+        places.append(place_of(row.project, path))
+    if places:
+        tick.memo(About.PROMISE, task_name(row.ref), compact(places))
+
+
+def succeed(tick: Tick, row: TaskRow, how: Move, **fields: Any) -> None:
+    """Let a task succeed by its work. It fails instead if its products cannot be named."""
+    if "dispatched" in row.policy:
+        try:
+            _hand_over(tick, row, packed_of(row), fields.get("output") or "null")
+        except TaskFailed as error:
+            how = Move.CONFIRM_CANCEL if row.state is State.CANCELLING else Move.FAIL
+            fields |= {"cause": Cause.TEMPLATE, "message": f"task '{row.name}', {error}", "output": None}
+    tick.move(row, how, **fields)
+
+
+def _hand_over(tick: Tick, row: TaskRow, packed: Mapping[str, Any], output: str) -> None:
+    if products := packed["data"].get("produces"):
+        context = {
+            **context_of(packed, tick.ends_of(row.run, packed)),
+            "output": json.loads(output),
+            "attempt": row.attempt,
+        }
+        root, budget = runs_around(tick, row.run)[-1], Budget(work=tick.effort())
+        maker = {
+            "by": f"workflow {root.workflow}",
+            "run": row.run,
+            "root": root.id,
+            "task": row.name,
+            "attempt": row.attempt,
+        }
+        made = [{**maker, **product_of(one, context, budget, f"produces[{n}]")} for n, one in enumerate(products)]
+        tick.memo(About.PRODUCED, row.project, compact(made))
+    if "leads" in packed["passed"]:
+        tick.memo(About.MADE, task_name(row.ref), output)

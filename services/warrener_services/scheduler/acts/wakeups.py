@@ -1,0 +1,87 @@
+"""Wakeups: the dispatcher has ended the wait of a task. One with an old ticket has no effect."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from warrener.dispatch.topics import ANSWER, AWAITS, CACHE
+from warrener.errors import Cause
+from warrener.ids import TaskRef
+from warrener.kinds import MAX_OUTPUT_BYTES
+from warrener.states import Move, State
+from warrener.store.dispatch import WakeReason, Wakeup
+from warrener.store.tasks import TaskRow
+from warrener.values.json_text import Json, in_letters
+from warrener_services.scheduler.tick.tick import Tick
+
+from .dispatch.products import succeed
+from .dispatch.waiting import as_approved, note_passed, packed_of
+from .flow.damaged import fail_damaged
+from .flow.successors import stand_in_line
+from .reports import fail
+
+_AT_ONCE = 500
+
+
+def heed_wakeups(tick: Tick) -> None:
+    """Let the tasks go on whose waits are over, if there may be any."""
+    book = tick.book
+    if not book.dispatch.is_woken or not book.epochs:
+        return
+    limit = _AT_ONCE + len(book.aside)
+    wakeups = tick.tx.dispatch.wakeups_of(book.epochs, limit)
+    rows = tick.tx.tasks.load([TaskRef(one.run, one.n) for one in wakeups])
+    for one in wakeups:
+        tick.doing = ref = TaskRef(one.run, one.n)
+        if book.is_aside(ref, tick.now) or ref in tick.tx.tasks.unreadable or not tick.owns(one.shard):
+            continue
+        tick.changes.woken.append(one.id)
+        row = tick.row(rows[ref]) if ref in rows else None
+        if row is not None and row.state is State.DEFERRED and not fail_damaged(tick, row):
+            _wake(tick, row, one)
+    tick.doing = None
+    book.dispatch.is_woken = len(wakeups) == limit
+    if book.dispatch.is_woken:
+        book.look_by(tick.now)
+
+
+def _wake(tick: Tick, row: TaskRow, wakeup: Wakeup) -> None:
+    packed, reason, value = packed_of(row), WakeReason(wakeup.reason), json.loads(wakeup.value)
+    if packed["passed"].get("ticket") != wakeup.ticket:
+        return
+    if row.cause in (ANSWER, Cause.CANCELLED):
+        _answer(tick, row, wakeup)
+    elif reason is WakeReason.HIT and not packed["passed"].get("outputs"):
+        succeed(tick, row, Move.DECIDE, output=value[0]["output"], cause=None, message=wakeup.says)
+    elif reason is WakeReason.HIT:
+        errand = {"fetch": packed["passed"]["outputs"], "run": value[0]["run"], "n": value[0]["n"]}
+        _go_on(tick, row, packed, errand=errand, hit={**value[0], "says": wakeup.says})
+    elif reason is WakeReason.LEAD:
+        _go_on(tick, row, packed, leads=True)
+    elif reason is WakeReason.MET:
+        _go_on(tick, row, {**packed, "awaited": value}, met=True)
+    elif reason is WakeReason.UPSTREAM_FAILED:
+        tick.move(row, Move.UNDEFER)
+        tick.move(row, Move.UPSTREAM_FAIL, cause=AWAITS, message=wakeup.says)
+    else:
+        tick.move(row, Move.FAIL, cause=Cause(reason), message=wakeup.says)
+
+
+def _go_on(tick: Tick, row: TaskRow, packed: dict[str, Any], **passed: Json) -> None:
+    note_passed(tick, row, packed, ticket=None, **passed)
+    tick.move(row, Move.UNDEFER, cause=as_approved(row) if row.cause == CACHE else None)
+    stand_in_line(tick, row)
+
+
+def _answer(tick: Tick, row: TaskRow, wakeup: Wakeup) -> None:
+    """End the attempt of a task that has deferred."""
+    output = in_letters(json.loads(wakeup.value)[0]) if wakeup.reason == WakeReason.MET else None
+    if output is not None and len(output.encode()) <= MAX_OUTPUT_BYTES:
+        succeed(tick, row, Move.DECIDE, output=output, cause=None, message=None)
+    elif row.cause == Cause.CANCELLED:
+        tick.move(row, Move.CANCEL, message=wakeup.says)
+    elif output is not None:
+        fail(tick, row, Cause.ERROR, f"its answer has more than the {MAX_OUTPUT_BYTES:,} bytes that are kept")
+    else:
+        fail(tick, row, Cause.ERROR if wakeup.reason == WakeReason.FAILED else Cause(wakeup.reason), wakeup.says)
