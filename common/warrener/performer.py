@@ -24,6 +24,7 @@ from warrener.files.site import Site
 from warrener.ids import AttemptRef, BootId
 from warrener.kinds import Kind
 from warrener.messages.logs import WholeLog
+from warrener.messages.looks import LookAt, Sighting
 from warrener.messages.orders import Order
 from warrener.messages.usage import Used
 from warrener.rules.progress import Reached
@@ -97,6 +98,15 @@ class KeepsLogs(Protocol):
 
     async def whole_log(self, ref: AttemptRef, start: int) -> WholeLog | None:
         """Return a page of an attempt's whole log, in order; None if no more of it is kept."""
+        ...
+
+
+@runtime_checkable
+class TakesLooks(Protocol):
+    """A performer that looks at files, URLs or jobs for the dispatcher, beside its slots."""
+
+    async def look(self, look: LookAt) -> Sighting:
+        """Take a look. TaskFailed(REFUSED) fails the waiting task; any other error means that it cannot ask now."""
         ...
 
 

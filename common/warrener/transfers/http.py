@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import AsyncIterator, Awaitable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from datetime import timedelta
@@ -32,7 +32,7 @@ T = TypeVar("T")
 
 MAX_REDIRECTS = 5
 _REDIRECTS = frozenset({301, 302, 303, 307, 308})
-_PORTS = {"http": 80, "https": 443}
+PORTS = {"http": 80, "https": 443}
 _PIECE_BYTES = 1024 * 1024
 
 
@@ -70,7 +70,7 @@ class HttpTransfer(Closing):
 
     @asynccontextmanager
     async def opened(self, place: str) -> AsyncIterator[Source]:
-        url = _parsed(place)
+        url = read_url(place)
         try:
             async with self._response(url) as response:
                 size_bytes = self._announced(response, url)
@@ -94,37 +94,15 @@ class HttpTransfer(Closing):
         async with httpx.AsyncClient(verify=ssl.create_default_context(), timeout=timeout, trust_env=False) as client:
             here = url
             for _ in range(MAX_REDIRECTS + 1):
-                response = await self._in_time(self._ask(client, here), url)
+                response = await self._in_time(send_checked(client, "GET", here, self._allowed, self._resolve), url)
                 try:
                     if response.status_code == httpx.codes.OK:
                         yield response
                         return
-                    here = _next(response, here, url)
+                    here = redirected(response, here, url)
                 finally:
                     await response.aclose()
         raise TaskFailed(Cause.STAGE, f"cannot stage {shown(url)}: more than {MAX_REDIRECTS} redirects")
-
-    async def _ask(self, client: httpx.AsyncClient, url: httpx.URL) -> httpx.Response:
-        """Send the request to a checked address of the URL's host; try them in turn until one accepts."""
-        port = url.port or _PORTS[url.scheme]
-        found = await addresses.checked(url.host, port, self._allowed, self._resolve)
-        refused: httpx.HTTPError = httpx.ConnectError(f"{url.host} has no address")
-        for address in found:
-            request = client.build_request(
-                "GET",
-                url.copy_with(host=address),
-                headers={
-                    "Host": url.netloc.decode(),
-                    "Accept-Encoding": "identity",
-                    "User-Agent": "warrener",
-                },
-                extensions={"sni_hostname": url.host},
-            )
-            try:
-                return await client.send(request, stream=True, follow_redirects=False)
-            except (httpx.ConnectError, httpx.ConnectTimeout) as error:
-                refused = error
-        raise refused
 
     def _announced(self, response: httpx.Response, url: httpx.URL) -> int | None:
         text = response.headers.get("Content-Length", "")
@@ -169,12 +147,37 @@ class HttpTransfer(Closing):
         return TaskFailed(Cause.STAGE, f"cannot stage {shown(url)}: {reason}")
 
 
+async def send_checked(
+    client: httpx.AsyncClient,
+    method: str,
+    url: httpx.URL,
+    allowed: frozenset[str],
+    resolve: addresses.Resolve = addresses.resolve,
+    *,
+    body: bytes | None = None,
+    headers: Mapping[str, str] | None = None,
+) -> httpx.Response:
+    """Send a request to the checked addresses of its host, in turn until one accepts; the answer is still open."""
+    refused: httpx.HTTPError = httpx.ConnectError(f"{url.host} has no address")
+    own = {**(headers or {}), "Host": url.netloc.decode(), "Accept-Encoding": "identity", "User-Agent": "warrener"}
+    for address in await addresses.checked(url.host, url.port or PORTS[url.scheme], allowed, resolve):
+        request = client.build_request(
+            method, url.copy_with(host=address), content=body, headers=own, extensions={"sni_hostname": url.host}
+        )
+        try:
+            return await client.send(request, stream=True, follow_redirects=False)
+        except (httpx.ConnectError, httpx.ConnectTimeout) as error:
+            refused = error
+    raise refused
+
+
 def shown(url: httpx.URL) -> str:
     """Spell a URL for people; a query may hold a signature, so it is left out."""
     return f"{url.copy_with(query=None, fragment=None)}{'?…' if url.query else ''}"
 
 
-def _parsed(text: str) -> httpx.URL:
+def read_url(text: str) -> httpx.URL:
+    """Read an http: or https: URL; raises TaskFailed(REFUSED)."""
     try:
         url = httpx.URL(text)
         _ = url.host  # read here: an invalid name (`xn--`) is found out only now
@@ -184,12 +187,12 @@ def _parsed(text: str) -> httpx.URL:
         raise TaskFailed(
             Cause.REFUSED, f"the URL of {url.host} holds a user or password: workflows are stored and shown"
         )
-    if url.scheme not in _PORTS or not url.host:
+    if url.scheme not in PORTS or not url.host:
         raise TaskFailed(Cause.REFUSED, f"{shown(url)} is not an http: or https: URL with a host")
     return url
 
 
-def _next(response: httpx.Response, here: httpx.URL, asked: httpx.URL) -> httpx.URL:
+def redirected(response: httpx.Response, here: httpx.URL, asked: httpx.URL) -> httpx.URL:
     """Return the address that an answer other than 200 sends us to; raises TaskFailed without one."""
     if response.status_code not in _REDIRECTS or "Location" not in response.headers:
         status = f"{response.status_code} {response.reason_phrase}".strip()
@@ -201,4 +204,4 @@ def _next(response: httpx.Response, here: httpx.URL, asked: httpx.URL) -> httpx.
         raise TaskFailed(Cause.STAGE, f"{shown(here)} redirects to an invalid URL") from error
     if here.scheme == "https" and there.scheme == "http":
         raise TaskFailed(Cause.REFUSED, f"{shown(here)} redirects from https down to http: {shown(there)}")
-    return _parsed(str(there))
+    return read_url(str(there))

@@ -40,6 +40,7 @@ _SENT_AS_EXIT: Mapping[Cause | None, dict[str, Json]] = {
     Cause.BEFORE: {"part": "before"},
     Cause.AFTER: {"part": "after"},
     Cause.OOM: {"out_of_memory": True},
+    Cause.TARGET_DOWN: {"target_down": True},
 }
 """Causes that schedulers of an earlier release cannot read, and what says them beside `exit`."""
 

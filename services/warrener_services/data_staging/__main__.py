@@ -28,7 +28,7 @@ async def run(settings: Settings, broker: Broker | None = None, several: Several
     )  # fmt: skip
     try:
         kept = None if settings.keep_inputs is None else KeptInputs(site_of(settings), settings.keep_inputs)
-        await run_worker(settings, broker, StagePerformer(transfers, kept), several=several)
+        await run_worker(settings, broker, StagePerformer(transfers, kept, settings.stage_hosts), several=several)
     finally:
         for transfer in set(transfers.values()):
             await transfer.close()

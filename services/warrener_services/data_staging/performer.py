@@ -12,6 +12,7 @@ from pathlib import Path
 
 from warrener.errors import Cause, TaskFailed
 from warrener.kinds import MAX_OUTPUT_BYTES, Kind
+from warrener.messages.looks import LookAt, Sighting
 from warrener.performer import Assignment
 from warrener.transfer import Destinations, Folders, Transfer, Transferred
 from warrener.transfers.folders import bring_folder
@@ -19,6 +20,7 @@ from warrener.transfers.inputs import KeptInputs
 from warrener.transfers.local import RunFiles
 from warrener.transfers.manifests import joined
 from warrener.transfers.paths import open_source
+from warrener.transfers.requests import GuardedHttp
 from warrener.values.json_text import Json
 from warrener.values.problems import printable
 from warrener.values.sizes import size_text
@@ -26,6 +28,7 @@ from warrener.workflows.reading.item_files import ReadSection, read_page
 from warrener.workflows.sections import StageItem, StageSection, has_scheme
 
 from .progress import StageProgress
+from .sensors import look_at_file, look_at_url
 
 AT_ONCE = 4
 """How many items of one task travel at the same time."""
@@ -39,8 +42,14 @@ class StagePerformer:
 
     kind = Kind.STAGE
 
-    def __init__(self, transfers: Mapping[str, Transfer], kept: KeptInputs | None = None) -> None:
-        self._transfers, self._kept = transfers, kept
+    def __init__(
+        self, transfers: Mapping[str, Transfer], kept: KeptInputs | None = None, hosts: Sequence[str] = ()
+    ) -> None:
+        """`hosts`: those with private addresses that sensors may ask."""
+        self._transfers, self._kept, self._http = transfers, kept, GuardedHttp(hosts)
+
+    async def look(self, look: LookAt) -> Sighting:
+        return await (look_at_url(self._http, look.at) if look.what == "http" else look_at_file(self._transfers, look))
 
     async def perform(self, assignment: Assignment) -> Json:
         assignment.remark = assignment.site.remark(assignment.order.run)

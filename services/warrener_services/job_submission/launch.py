@@ -7,13 +7,13 @@ import signal
 from collections.abc import Mapping
 from pathlib import Path
 
+from warrener.files.secrets import fetch
 from warrener.messages.orders import Order
 from warrener.target import After, Before, Checkpoint, Job
 from warrener.targets.job_files import CHECKPOINT
 from warrener.values.secrets import REFERENCE
 from warrener.workflows.sections import JobSection
 
-from .redaction import fetch
 from .setup import behind
 
 CHECKPOINTS = ".checkpoints"

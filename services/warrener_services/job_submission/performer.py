@@ -28,9 +28,11 @@ from warrener.runtime.crash import crash_point
 from warrener.target import NEVER_BEGAN, Ended, Job, Leased, Lost, Postponed, Recorded, Started, Target
 from warrener.values.json_text import Json
 from warrener.worker.performing import unheard
+from warrener.workflows.data.reading import CACHED_VARIABLE
 from warrener.workflows.sections import JobSection
 
 from .carried import Carried
+from .errands import Errands
 from .job_log import JobLog
 from .launch import clean_surroundings, make_job
 from .outcome import output_of
@@ -83,7 +85,7 @@ class JobPerformer:
         runs = self._carried.there
         self._secrets = secrets_folder
         self._site, self._runs = site, runs
-        self._worker = worker
+        self._worker, self._errands = worker, Errands(site)
         self._surroundings = clean_surroundings() if runs is None else {}
         self._started: dict[AttemptRef, Started] = {}
         self._redactions: dict[AttemptRef, Redaction] = {}
@@ -94,6 +96,8 @@ class JobPerformer:
 
     async def perform(self, assignment: Assignment) -> Json:
         try:
+            if "errand" in assignment.order.body:
+                return await self._errands.run(assignment.order)
             return await self._perform(assignment)
         except BaseException as error:
             if assignment.stop is not None or not isinstance(error, asyncio.CancelledError):
@@ -147,6 +151,8 @@ class JobPerformer:
         await self._carried.fetch(order, outputs)
         if order.run_site is None:
             await _uninterrupted(self._carried.hand_over(order, outputs))
+            if outputs and CACHED_VARIABLE in order.body.get("env", ()):
+                await self._errands.mark(order, outputs)
         elif outputs:
             _heed_stop(assignment)  # no second one would end a wait for that site
             await self._carried.deliver(order, outputs, partial(tell_wait, assignment))

@@ -4,49 +4,16 @@ from __future__ import annotations
 
 import codecs
 import json
-import os
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from pathlib import Path
 
-from warrener.errors import Cause, TaskFailed
-from warrener.files.regular import open_regular
 from warrener.values.json_text import Json
-from warrener.values.secrets import REFERENCE, SECRET_NAME, SECRET_RULE
 
 _HIDDEN = "***"
-_MAX_BYTES = 64 * 1024
 _LEAST = 8
 """The shortest part of a secret that is hidden, in characters: a shorter one also stands in innocent text."""
 _FEW = 16
-
-
-def fetch(reference: str, folder: Path) -> str:
-    """Return the value of `secret://name`: the content of that file, without a newline at its end.
-
-    Raises TaskFailed(REFUSED), naming the secret and never its value.
-    """
-    name = reference.removeprefix(REFERENCE)
-    if not SECRET_NAME.fullmatch(name):
-        raise _refused(name, SECRET_RULE)
-    try:
-        found = open_regular(folder / name)
-    except FileNotFoundError as error:
-        raise _refused(name, "there is no such file in the folder WARRENER_SECRETS of this worker") from error
-    except OSError as error:
-        raise _refused(name, f"this worker cannot read it in its folder of secrets ({error.strerror})") from error
-    with found as file:
-        if os.fstat(file.fileno()).st_mode & 0o077:
-            raise _refused(name, "only its owner may be able to read it: chmod 600")
-        value = file.read(_MAX_BYTES + 1).removesuffix(b"\n")
-    if not value or len(value) > _MAX_BYTES or b"\0" in value:
-        raise _refused(name, f"it must have 1 to {_MAX_BYTES} bytes and no NUL")
-    return os.fsdecode(value)
-
-
-def _refused(name: str, why: str) -> TaskFailed:
-    return TaskFailed(Cause.REFUSED, f"the secret {name[:80]!r}: {why}")
 
 
 class Redaction:

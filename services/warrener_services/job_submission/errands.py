@@ -1,0 +1,90 @@
+"""The errands of the cache: digest the inputs of a job, or fetch the outputs that another run has made.
+
+A cached job leaves the digest of its outputs in its run's folder. A copy with another digest is a miss: a later task
+may have changed them.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import secrets
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path, PurePosixPath
+
+from warrener.errors import Cause, TaskFailed
+from warrener.files.own_folder import OwnFolder
+from warrener.files.regular import entered, read_regular, replace_regular
+from warrener.files.site import Site
+from warrener.files.threads import in_thread
+from warrener.files.trees import Stamp, copied, described, inputs, parent
+from warrener.messages.orders import Order
+from warrener.target import JobFile
+from warrener.values.json_text import Json
+
+
+class Errands:
+    """The errands at one site. A guest sees no folder of a run, so its work is never found in the cache."""
+
+    def __init__(self, site: Site) -> None:
+        self._site = site
+        self._digests: dict[Stamp, str] = {}
+
+    async def run(self, order: Order) -> Json:
+        """Run the errand of an order; raises TaskFailed."""
+        errand = order.body["errand"]
+        if order.run_site is not None and "digest" in errand:
+            return secrets.token_hex(16)
+        if order.run_site is not None:
+            raise TaskFailed(Cause.ERROR, "its run has its folder at another site")
+        if "digest" in errand:
+            return await in_thread(lambda: self._digest(self._folder(order), errand["digest"], fast=errand["fast"]))
+        try:
+            await self._fetch(order, errand)
+        except (OSError, TaskFailed) as error:
+            raise TaskFailed(Cause.ERROR, f"the outputs of run {errand['run']} are gone, or changed") from error
+        return None
+
+    async def mark(self, order: Order, outputs: Sequence[str]) -> None:
+        """Leave the digest of a job's outputs, once they are in its run's folder; without it, they are never a hit."""
+
+        def write(folder: Path) -> None:
+            with suppress(OSError, TaskFailed), entered(folder) as there:
+                replace_regular(there, _mark_of(folder, order.n).name, self._digest(folder, outputs).encode())
+
+        await in_thread(write, self._folder(order))
+
+    async def _fetch(self, order: Order, errand: Json) -> None:
+        own, names = OwnFolder(self._site.work, order.ref), errand["fetch"]
+        theirs = self._site.run_folder(errand["run"], order.project)
+        expected = await in_thread(read_regular, _mark_of(theirs, errand["n"]), 100)
+        await in_thread(own.begin, self._folder(order))
+        pieces = copied(theirs, await in_thread(inputs, theirs, names), own.files)
+        while not await in_thread(lambda: next(pieces, True)):
+            pass
+        if (await in_thread(self._digest, own.files, names)).encode() != expected:
+            raise OSError("its digest differs")
+        await in_thread(own.move_outputs, names, self._folder(order))
+
+    def _folder(self, order: Order) -> Path:
+        return self._site.run_folder(order.run, order.project)
+
+    def _digest(self, folder: Path, names: Sequence[str], *, fast: bool = False) -> str:
+        digest = hashlib.sha256()
+        for file in inputs(folder, names):
+            content = (
+                _stamp(folder, file) if fast and file.kind == "file" else described(folder, file, self._digests).sha256
+            )
+            digest.update(ascii((file.name, file.kind, file.link, content)).encode())
+        return digest.hexdigest()
+
+
+def _mark_of(run: Path, n: int) -> Path:
+    return run / f".cached-{n}"
+
+
+def _stamp(folder: Path, file: JobFile) -> str:
+    with parent(folder, file.name) as above:
+        found = os.stat(PurePosixPath(file.name).name, dir_fd=above, follow_symlinks=False)
+    return f"{found.st_size} {found.st_mtime_ns}"
