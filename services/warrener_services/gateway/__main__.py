@@ -40,7 +40,8 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
             clock = SharedClock(SystemClock(), store.now)
             gateway = Gateway(
                 store, link, clock, rng, name, roll=roll, backlog=Backlog(lambda: live(settings).backlog),
-                take_over=lambda values: take_over(settings, values),
+                take_over=lambda values: take_over(settings, values), secrets=settings.secrets_folder,
+                hosts=settings.stage_hosts,
             )  # fmt: skip
             async with watched(settings, "gateway", f"gateway-{settings.host}", broker=link, store=store):
                 await serve(gateway, sock, tokens=tokens, shards=settings.shards, stop_timeout=settings.stop_timeout)

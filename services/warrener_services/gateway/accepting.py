@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from datetime import datetime
 
 from warrener.client.views.runs import Submitted
+from warrener.dispatch.door import unmeetable
 from warrener.errors import Conflict, InvalidWorkflow, Overloaded
 from warrener.lanes import lane_in
 from warrener.rules.limits import unfit
@@ -64,9 +65,10 @@ async def admit(gateway: Gateway, found: Checked) -> Submitted:
 
 
 async def misfits_of(gateway: Gateway, found: Checked) -> list[str]:
-    """Return why the deployment takes no new runs of a submission: for its targets, classes or limits."""
+    """Return why the deployment takes no new runs of a submission: for its targets, classes, limits or windows."""
     bounds = await gateway.read(lambda tx: bounds_in(tx.limits)) if found.limits else {}
-    return [*found.misfits, *unfit(found.limits, bounds)]
+    never = await gateway.read(lambda tx: [*unmeetable(tx, found.rows[0], found.windows)]) if found.windows else []
+    return [*found.misfits, *unfit(found.limits, bounds), *never]
 
 
 def unmatched(gateway: Gateway, found: Checked) -> list[str]:

@@ -22,7 +22,7 @@ from starlette.exceptions import HTTPException
 
 from warrener.client.views.alerts import AckAsked
 from warrener.client.views.runs import Submission
-from warrener.errors import Conflict, InvalidWorkflow, NotFound, Overloaded, Refused, Unavailable, WarrenerError
+from warrener.errors import Conflict, Forged, InvalidWorkflow, NotFound, Overloaded, Refused, Unavailable, WarrenerError
 
 from .accepting import accept
 from .door.guard import App, Guard, Receive, Scope, Send
@@ -47,6 +47,7 @@ from .routes import (
     tasks,
 )
 from .routes.alerts import AlertsAsked
+from .routes.data import cache, circuits, datasets, events, subscriptions
 from .routes.given import caller_of
 from .routes.runs import RunsAsked
 from .routes.task_pages import TasksAsked
@@ -58,7 +59,8 @@ Submit workflows, look at their runs, and steer them.
 
 Accepted means committed: the answer 202 comes after the transaction, and repeating a submission with the same owner
 and key gives the same run. An answer 429 means that nothing was done: repeat it after `Retry-After`. On TCP
-every request carries `Authorization: Bearer <token>`; only `GET /health` does not.
+every request carries `Authorization: Bearer <token>`; only `GET /health` does not,
+and routes with a proof of their own.
 
 An intervention, and the retry of one run, is answered once the run's scheduler has carried it out: 202, or 409 with
 the reason for a refusal. After five seconds, and at once without a scheduler, the answer is 202 with `pending`: the
@@ -90,7 +92,7 @@ _REFUSALS: dict[int | str, dict[str, Any]] = {
 _BODY_FIELDS = [*Submission.model_fields, *AckAsked.model_fields]
 _QUERY_FIELDS = [*RunsAsked.model_fields, *AlertsAsked.model_fields, *TasksAsked.model_fields]
 
-_STATUS: Mapping[type[Exception], int] = {NotFound: 404, Conflict: 409}
+_STATUS: Mapping[type[Exception], int] = {Forged: 401, NotFound: 404, Conflict: 409}
 
 
 class _App(FastAPI):
@@ -121,15 +123,18 @@ def make_app(gateway: Gateway, *, tokens: Tokens, refusals: Refusals) -> App:
     app.state.gateway = gateway
     parts = (
         runs, interventions, revisions, task_pages, tasks, parked, alerts, deployment, drains, limits, configuration,
-        scheduling, targets, schedules,
+        scheduling, targets, schedules, datasets, events, cache, circuits, subscriptions,
     )  # fmt: skip
     for part in parts:
         app.include_router(part.router, dependencies=[Depends(caller_of)])
+    app.include_router(events.open_router)
     app.add_exception_handler(WarrenerError, _refused)
     app.add_exception_handler(RequestValidationError, _unreadable)
     app.add_exception_handler(HTTPException, _no_route)
     app.add_exception_handler(Exception, _broken)
-    return Guard(_Submissions(cast("App", app), gateway), tokens=tokens, refusals=refusals)
+    return Guard(
+        _Submissions(cast("App", app), gateway), tokens=tokens, refusals=refusals, open_routes=events.open_router.routes
+    )
 
 
 class _Submissions:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from random import Random
 from typing import TypeVar
 
@@ -12,6 +13,7 @@ import structlog
 
 from warrener.broker import Broker, Message
 from warrener.clock import SharedClock
+from warrener.dispatch.journal import Journal, turn_at
 from warrener.errors import BrokerUnavailable, StoreUnavailable, Unavailable
 from warrener.ids import new_token
 from warrener.messages.hints import Wake
@@ -21,6 +23,7 @@ from warrener.runtime.parts import migrated
 from warrener.settings import Settings
 from warrener.store import Store, Transaction
 from warrener.store.configuration import values_of
+from warrener.store.dispatch import DISPATCH_SHARD
 from warrener.workflows.scheduling_file.door import OpenRuns
 from warrener.workflows.scheduling_file.scheduling import InForce, in_force
 from warrener.workflows.targets_file.described import NO_FILE, Holding, holding
@@ -28,6 +31,7 @@ from warrener_services.gateway.shown.outlook import Outlook
 from warrener_services.gateway.shown.worker_states import standing
 from warrener_services.gateway.submissions.checking import AdminFiles
 
+from .flows import Flows
 from .lately import Lately
 from .shown.pools import Pools
 from .shown.roll import Roll
@@ -74,6 +78,12 @@ class Gateway:
     _known_targets: Holding = NO_FILE
     open_runs: OpenRuns = field(default_factory=OpenRuns)
     _scheduling: InForce = field(default_factory=InForce)
+    secrets: Path = Path("/nonexistent")
+    hosts: Sequence[str] = ()
+    """The folder of secrets, and the hosts with private addresses that webhooks may have."""
+    flows: Flows = field(default_factory=Flows)
+    _turns: asyncio.Lock = field(default_factory=asyncio.Lock)
+    _dispatch: bool = False
     _to_wake: set[int] = field(default_factory=set)
     _woken: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -134,6 +144,19 @@ class Gateway:
         self.known_shards()
         return await self.store.transact(work)
 
+    async def turn(self, work: Callable[[Journal], T]) -> T:
+        """Take a turn at the journal, and wake the dispatcher. Only one waits for its lock, with one connection."""
+
+        def within(tx: Transaction) -> T:
+            with turn_at(tx, self.clock.now()) as journal:
+                return work(journal)
+
+        async with self._turns:
+            result = await self.write(within)
+        self._dispatch = True
+        self.wake({DISPATCH_SHARD})
+        return result
+
     def wake(self, shards: set[int]) -> None:
         """Tell the owners of these shards, soon and without waiting; they look by themselves too."""
         self._to_wake |= shards
@@ -145,7 +168,7 @@ class Gateway:
             await self._woken.wait()
             self._woken.clear()
             shards, self._to_wake = sorted(self._to_wake), set()
-            body = encode(Wake(shards=shards))
+            body, self._dispatch = encode(Wake(shards=shards, dispatch=self._dispatch)), False
             message = Message(
                 CONTROL, "wake", Wake.KIND, body, new_token(self.rng), durable=False, mandatory=False
             )  # fmt: skip

@@ -23,6 +23,7 @@ from warrener.runtime.listening import listen, read
 from warrener.runtime.restarts import lasting
 
 from .app import make_app
+from .data.flowing import keep_flowing
 from .door.connections import Connections
 from .door.room import MAX_CONNECTIONS
 from .door.tokens import Tokens
@@ -45,6 +46,7 @@ async def serve(gateway: Gateway, sock: socket.socket, *, tokens: Tokens, shards
         tasks.create_task(gateway.keep_waking())
         tasks.create_task(lasting("hearing workers", lambda: _hear(gateway)))
         tasks.create_task(lasting("hearing events", lambda: _watch(gateway)))
+        tasks.create_task(lasting("taking and pushing events", lambda: keep_flowing(gateway)))
         await _until_cancelled(gateway, server, sock)
 
 
@@ -53,7 +55,7 @@ async def _until_cancelled(gateway: Gateway, server: _Server, sock: socket.socke
     try:
         await asyncio.shield(serving)
     finally:
-        server.should_exit = True
+        server.should_exit = gateway.flows.are_closed = True
         gateway.watch.close()
         await serving
     raise RuntimeError("the server of the gateway ended by itself")

@@ -1,6 +1,7 @@
 """The guard before every route: the token, the room that there is, the limit of a body, headers that browsers heed.
 
-The guard denies by default. Exactly `GET /health` is exempt; a prefix or an ending would exempt other routes too.
+The guard denies by default. Exactly `GET /health` is exempt, and the open routes, each by its object; a prefix or an
+ending would exempt other routes too. Strangers have a room of their own.
 """
 
 from __future__ import annotations
@@ -8,9 +9,11 @@ from __future__ import annotations
 import asyncio
 import json
 import math
-from collections.abc import Awaitable, Callable, MutableMapping
+from collections.abc import Awaitable, Callable, MutableMapping, Sequence
 from contextlib import ExitStack
 from typing import Any
+
+from starlette.routing import BaseRoute, Match
 
 from warrener.errors import Overloaded
 
@@ -39,6 +42,7 @@ _HEADERS = [
 _CLOSE = (b"connection", b"close")
 """This header would take the answer from a client that still sends. So an admitted client may send the rest of its
 body, which is not kept."""
+_MOST_STRANGERS = 64
 _TOO_SLOW = 408
 _NO_TOKEN = "this gateway wants its token: set WARRENER_TOKEN to the one it was started with"  # noqa: S105 - a sentence
 _WITH_DEFINITION = ("/rerun", "/change")
@@ -57,21 +61,34 @@ class _Refusal(Exception):
 class Guard:
     """Admits requests that carry the token. Without a token, the permissions of the socket decide."""
 
-    def __init__(self, app: App, *, tokens: Tokens, refusals: Refusals, room: Room | None = None) -> None:
+    def __init__(
+        self,
+        app: App,
+        *,
+        tokens: Tokens,
+        refusals: Refusals,
+        room: Room | None = None,
+        open_routes: Sequence[BaseRoute] = (),
+    ) -> None:
         self._app, self._tokens, self._refusals = app, tokens, refusals
-        self._room = room or Room()
+        self._room, self._open_routes, self._porch = (
+            room or Room(),
+            open_routes,
+            Room(requests=_MOST_STRANGERS, size_bytes=_MOST_STRANGERS * MAX_BODY_BYTES),
+        )
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
             return
         answer = _with_headers(send)
-        if not ((scope["path"] == "/health" and scope["method"] == "GET") or self._tokens.let_in(scope)):
+        is_known = (scope["path"] == "/health" and scope["method"] == "GET") or self._tokens.let_in(scope)
+        if not is_known and not any(route.matches(scope)[0] is Match.FULL for route in self._open_routes):
             self._refusals.tell("a request without a valid token", _client(scope))
             await _refuse(answer, 401, _NO_TOKEN, (b"www-authenticate", b"Bearer"), _CLOSE)
             return
         try:
             with ExitStack() as held:
-                body = await self._body(scope, receive, held)
+                body = await self._body(scope, receive, held, self._room if is_known else self._porch)
                 await self._app(scope, _replay(body, receive), answer)
         except _Refusal as refusal:
             self._refusals.tell(refusal.sort, _client(scope))
@@ -81,12 +98,12 @@ class Guard:
             retry_after = str(math.ceil(error.retry_after_s)).encode()
             await _refuse(answer, 429, str(error), (b"retry-after", retry_after))
 
-    async def _body(self, scope: Scope, receive: Receive, held: ExitStack) -> bytes:
+    async def _body(self, scope: Scope, receive: Receive, held: ExitStack, room: Room) -> bytes:
         """Read a whole body, chunked or not, while there is room for it."""
         size_bytes, submission = _size(scope), _is_submission(scope)
         if size_bytes > _most(scope):
             raise _too_large(scope)
-        held.enter_context(self._room.held_for(submission=submission, size_bytes=min(size_bytes, MAX_BODY_BYTES)))
+        held.enter_context(room.held_for(submission=submission, size_bytes=min(size_bytes, MAX_BODY_BYTES)))
         if not size_bytes:
             return b""
         if not _is_json(scope):

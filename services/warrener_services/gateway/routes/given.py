@@ -6,6 +6,7 @@ from typing import Annotated
 
 from fastapi import Depends, Path, Request
 
+from warrener.messages.wire import ProjectText
 from warrener_services.gateway.callers import HOLDER, Caller
 from warrener_services.gateway.gateway import Gateway
 
@@ -26,3 +27,10 @@ TheCaller = Annotated[Caller, Depends(caller_of)]
 TheGateway = Annotated[Gateway, Depends(_gateway)]
 TheRun = Annotated[str, Path(description="A run's id, or the beginning of one (at least 4 characters).")]
 TheTask = Annotated[str, Path(description="A task's name.")]
+
+
+async def _project(caller: TheCaller, project: ProjectText | None = None) -> str:
+    return project or caller.project
+
+
+TheProject = Annotated[str, Depends(_project)]

@@ -24,7 +24,6 @@ from warrener.client.views.schedules import (
     ScheduleView,
     TriggerAsked,
 )
-from warrener.messages.wire import ProjectText
 from warrener.store import Transaction
 from warrener.store.schedules import BackfillWish, ScheduleRow, schedule_name
 from warrener.values.bounds import Storable
@@ -33,18 +32,13 @@ from warrener_services.gateway.schedules import backfills, deploying, found
 from warrener_services.gateway.schedules.shown import details_of, fire_page, schedule_view
 from warrener_services.gateway.shown.found import shown
 
-from .given import TheCaller, TheGateway
+from .given import TheCaller, TheGateway, TheProject
 
 router = APIRouter(tags=["schedules"])
 
 _WISHES: Mapping[str, BackfillWish] = {"pause": "paused", "resume": "running", "cancel": "cancelled"}
 
 
-async def _project(caller: TheCaller, project: ProjectText | None = None) -> str:
-    return project or caller.project
-
-
-TheProject = Annotated[str, Depends(_project)]
 _Name = Annotated[str, Path(max_length=200), Storable]
 
 
@@ -112,7 +106,7 @@ async def resume_schedule(name: TheSchedule, gateway: TheGateway) -> ScheduleVie
 async def undeploy(name: TheSchedule, asked: ByAsked, gateway: TheGateway) -> ScheduleView:
     """End its schedule and its backfills. Its runs go on, and its ledger stays."""
     now = gateway.clock.now()
-    return schedule_view(await gateway.write(lambda tx: deploying.remove(tx, name, asked.by, now)), now)
+    return schedule_view(await gateway.turn(lambda journal: deploying.remove(journal, name, asked.by)), now)
 
 
 @router.post("/schedules/{workflow}/trigger", status_code=202, summary="Start a run now")

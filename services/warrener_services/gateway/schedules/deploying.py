@@ -8,6 +8,8 @@ from datetime import datetime
 from operator import attrgetter
 
 from warrener.client.views.schedules import DeployAsked, Deployed
+from warrener.dispatch.journal import Journal
+from warrener.dispatch.links import link_workflow, links_of, loops
 from warrener.errors import Conflict, InvalidWorkflow, StoreRefused
 from warrener.ids import is_name
 from warrener.store import Changes, Transaction
@@ -51,26 +53,31 @@ async def deploy(gateway: Gateway, caller: Caller, project: str, asked: DeployAs
     lines = await gateway.read(lambda tx: _changes(tx, old, version, definition))
     row = replace(old or ScheduleRow(version, name, home_shard(name, gateway.known_shards()), now), deployed=version)
 
-    def write(tx: Transaction) -> None:
-        tx.write(Changes(definitions=[definition_row(definition, now)]))
-        tx.schedules.deploy(version, row.shard)
-        stir(tx, row)
+    def write(journal: Journal) -> None:
+        if problems := [*loops(journal.rows, project, definition.name, links_of(project, definition.definition))]:
+            raise InvalidWorkflow(problems)
+        if not asked.dry_run:
+            journal.tx.write(Changes(definitions=[definition_row(definition, now)]))
+            journal.tx.schedules.deploy(version, row.shard)
+            link_workflow(journal, version, definition.definition)
+            stir(journal.tx, row)
 
-    if not asked.dry_run:
-        try:
-            await gateway.write(write)
-        except StoreRefused:
-            raise meanwhile from None
+    try:
+        await gateway.turn(write)
+    except StoreRefused:
+        raise meanwhile from None
     return Deployed(**dict(schedule_view(row, now, 3)), changes=lines, warnings=warnings)
 
 
-def remove(tx: Transaction, name: str, by: str, now: datetime) -> ScheduleRow:
+def remove(journal: Journal, name: str, by: str) -> ScheduleRow:
     """End the schedule and the backfills of a workflow by a version without a definition; raises NotFound."""
+    tx, now = journal.tx, journal.now
     tx.schedules.pause(name, None, "")
     row = known(tx, name)
     if (old := row.deployed).digest is not None:
         row.deployed = DeployedRow(name, old.version + 1, None, None, now, old.owner, by, now)
         tx.schedules.deploy(row.deployed, row.shard)
+        link_workflow(journal, row.deployed, None)
         for backfill in tx.schedules.open_backfills([name]):
             tx.schedules.steer_backfill(backfill.id, "cancelled")
         stir(tx, row)

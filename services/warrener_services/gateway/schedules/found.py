@@ -42,7 +42,9 @@ def scheduled(tx: Transaction, name: str) -> ScheduleRow:
     """Return a workflow with a schedule; raises NotFound, and Conflict."""
     row = known(tx, name)
     if row.deployed.rule is None:
-        raise Conflict(f"{row.deployed.workflow} has no schedule; deploy it with one")
+        raise Conflict(
+            f"{row.deployed.workflow} has no schedule; deploy it with one. For its on:, see `warrener triggers`"
+        )
     return row
 
 

@@ -11,12 +11,15 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
+from warrener.dispatch.topics import ANSWER, AWAITS, CACHE, WAIT_SORTS, task_name
 from warrener.errors import Cause
 from warrener.ids import TaskRef
 from warrener.kinds import Kind
+from warrener.rules.data.circuits import Circuit, circuit_of
 from warrener.rules.joins import Join
 from warrener.states import FINAL, Move, State
 from warrener.store import Transaction
+from warrener.store.dispatch import WaitRow
 from warrener.store.intents import REMAKE, Intervention
 from warrener.store.maps import MapRow
 from warrener.store.runs import RunRow
@@ -40,6 +43,23 @@ class Around:
     maps: Mapping[TaskRef, MapRow] = field(default_factory=dict)
     remake: Intervention | None = None
     """The last word of its scheduler on a lost site."""
+    waits: Mapping[str, WaitRow] = field(default_factory=dict)
+    circuits: Mapping[str | None, Circuit] = field(default_factory=dict)
+
+    def blockage(self, task: TaskRow) -> str | None:
+        """Say that the circuit of a task is open."""
+        circuit = self.circuits.get(circuit_of(task.lane))
+        return circuit.blockage() if circuit is not None and circuit.opened_at else None
+
+    def wait_of(self, task: TaskRow, sort: str | None) -> WaitRow | None:
+        return self.waits.get(f"{task_name(task.ref)}/{sort}")
+
+    def waited(self, task: TaskRow) -> str:
+        """Say how the waits of a task have ended, if it has gone on."""
+        met, asked = (self.wait_of(task, sort) for sort in (AWAITS, CACHE))
+        if not task.attempt or (task.state is State.DEFERRED and task.cause != ANSWER):
+            return ""
+        return (f" It has awaited {met.says}." if met else "") + (f" It is {asked.says}." if asked else "")
 
 
 def around_of(tx: Transaction, run: RunRow, tasks: Sequence[TaskRow]) -> Around:
@@ -51,7 +71,13 @@ def around_of(tx: Transaction, run: RunRow, tasks: Sequence[TaskRow]) -> Around:
             full[group].append(row)
     maps = tx.maps.load([task.ref for task in tasks if task.state is State.DEFERRED])
     done = tx.intents.interventions(run.id) if run.site else ()
-    return Around(full, maps, next((one for one in reversed(done) if one.what == REMAKE), None))
+    waits = tx.dispatch.waits.get(
+        f"{task_name(one.ref)}/{sort}" for one in tasks if is_said(one.policy, "dispatched") for sort in WAIT_SORTS
+    )
+    circuits = tx.dispatch.circuits.get(
+        filter(None, (circuit_of(one.lane) for one in tasks if one.state is State.READY))
+    )
+    return Around(full, maps, next((one for one in reversed(done) if one.what == REMAKE), None), waits, circuits)
 
 
 def map_before(tx: Transaction, run: RunRow, name: str) -> str | None:
@@ -119,15 +145,22 @@ def _timed(task: TaskRow, attempts: Sequence[AttemptRow], now: datetime) -> str:
         return ""
     policy, until = policy_of(task.policy), f"It waits until {clock(task.due_at, now)}"
     if attempts and attempts[-1].ended == Move.REPEAT:
-        if not policy.repeats or (policy.continue_exit and attempts[-1].exit_code == policy.continue_exit):
-            return f"{until} to go on from the state that it has saved."
-        packed = json.loads(task.section)
-        return f"{until} for iteration {packed['item']['iteration']:,} of at most {packed['repeat']['max']:,}."
+        return f"{until} {_again(task, attempts[-1])}."
     if task.tries:
         return f"{until} for try {task.tries + 1} of {policy.retry.count + 1}{_because(task, attempts)}."
     if policy.delay_s and task.ready_at is not None and not task.attempt:
         return f"{until}, the end of its delay of {span(timedelta(seconds=policy.delay_s))}."
     return f"{until}." if task.due_at > now else ""
+
+
+def _again(task: TaskRow, last: AttemptRow) -> str:
+    policy = policy_of(task.policy)
+    if policy.continue_exit and last.exit_code == policy.continue_exit:
+        return "to go on from the state that it has saved"
+    if not policy.repeats or last.cause is not None:
+        return f"for another attempt, which costs no retry: {short(last.message or '')}"
+    packed = json.loads(task.section)
+    return f"for iteration {packed['item']['iteration']:,} of at most {packed['repeat']['max']:,}"
 
 
 def _because(task: TaskRow, attempts: Sequence[AttemptRow]) -> str:
@@ -160,6 +193,21 @@ def _full(task: TaskRow, run: RunRow, around: Around) -> str:
 
 
 # ── deferred ────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def why_blocked(task: TaskRow, around: Around, now: datetime) -> str | None:
+    """Explain a deferred task that waits for the dispatcher; None for any other."""
+    wait = around.wait_of(task, ANSWER if task.cause == Cause.CANCELLED else task.cause)
+    if wait is None or not wait.is_open or not wait.says:
+        return (
+            "The dispatcher is about to look at its wait; if that lasts, see `warrener doctor`."
+            if task.cause in WAIT_SORTS
+            else None
+        )
+    pairs = zip(json.loads(wait.conditions), json.loads(wait.progress), strict=False)
+    timeout_s = min((asked["timeout"] for asked, its in pairs if "timeout" in asked and "met" not in its), default=None)
+    until = "" if timeout_s is None else f"; it times out at {clock(wait.at + timedelta(seconds=timeout_s), now)}"
+    return f"It waits since {since(wait.at, now)}, without a slot, for {wait.says}{until}."
 
 
 def why_deferred(task: TaskRow, run: RunRow, around: Around, now: datetime) -> str:

@@ -26,7 +26,7 @@ from warrener.workflows.scheduling_file.door import fullness
 from warrener_services.gateway.shown.limits import rated
 from warrener_services.gateway.shown.outlook import Outlook
 
-from .course import Around, why_deferred, why_waiting
+from .course import Around, why_blocked, why_deferred, why_waiting
 from .limits import full
 from .wording import NAMED, clock, listed, short, since, span
 from .worker_states import PAUSED
@@ -58,9 +58,9 @@ def why(  # noqa: PLR0911, PLR0917 - a sentence for each state
         case State.WAITING:
             return why_waiting(task, run, upstream, attempts, around, now) + remade
         case State.DEFERRED:
-            return why_deferred(task, run, around, now) + remade
+            return (why_blocked(task, around, now) or why_deferred(task, run, around, now)) + remade
         case State.READY:
-            if outlook is not None and (paused := outlook.paused(names_of_task(task, run.owner))):
+            if paused := (outlook and outlook.paused(names_of_task(task, run.owner))) or around.blockage(task):
                 return f"It is ready{_since_ready(task, now)}, but {paused}."
             taken, rates = full(limits or {}, task), rated(limits or {}, task)
             placement = None if outlook is None or taken else outlook.placement(task, run)
@@ -75,13 +75,13 @@ def why(  # noqa: PLR0911, PLR0917 - a sentence for each state
         case State.ORDERED:
             return _ordered(task, now)
         case State.RUNNING:
-            return _running(task, attempts, workers, now, says) + remade
+            return _running(task, attempts, workers, now, says) + remade + around.waited(task)
         case State.UNREACHABLE:
             return _unreachable(task, workers, now)
         case State.CANCELLING:
             return _cancelling(task, now)
         case _:
-            return _finished(task, now)
+            return _finished(task, now) + around.waited(task)
 
 
 def why_run(
@@ -260,6 +260,7 @@ def _turn(task: TaskRow) -> str:
         by.append("its deadline")
     if task.minus_path_s:
         by.append(f"an expected {_roughly(-task.minus_path_s)} to the end of its longest path")
+    by += ["lent by those that wait for it"] * (policy_of(task.policy).own is not None)
     return f"it starts when its turn comes ({', '.join(by)})"
 
 

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from pydantic import ValidationError
 
 from warrener.client.views.runs import RunAsked, Submission
+from warrener.dispatch.door import windows_of
 from warrener.errors import InvalidWorkflow
 from warrener.ids import new_token
 from warrener.messages.submissions import RunRequest
@@ -25,6 +26,7 @@ from warrener.store.runs import DefinitionRow, Mark, RunRow, marks_of
 from warrener.store.schedules import FireRow
 from warrener.values.json_text import compact
 from warrener.values.problems import ENOUGH, sentences
+from warrener.workflows.data.links import Mention
 from warrener.workflows.definition import Definition
 from warrener.workflows.mending.rescue import Rescued, rescued, still_done
 from warrener.workflows.planning import Plan, TaskPlan
@@ -67,6 +69,7 @@ class Checked:
     strict: bool = False
     fires: Sequence[FireRow] = ()
     """Those of runs that a person has triggered."""
+    windows: Sequence[Mention] = ()
 
 
 Refusal = tuple[type[InvalidWorkflow | UnreadableRequest], Sequence[str]]
@@ -116,7 +119,9 @@ def check(body: bytes, now: datetime, shards: int, project: str, files: AdminFil
     if problems:
         raise InvalidWorkflow(problems + misfits)
     strict = any(one.strict for one in wanted)
-    return Checked(definition_row(definition, now), rows, marks, wishes, definition.limits, misfits, choosy, strict)
+    kept = definition_row(definition, now)
+    windows = windows_of(definition.definition) if '"awaits"' in kept.definition else ()
+    return Checked(kept, rows, marks, wishes, definition.limits, misfits, choosy, strict, windows=windows)
 
 
 def _rescued(definition: Definition, planner: Planner, row: RunRow, asked: RunAsked, *, alone: bool) -> Rescued:

@@ -1,0 +1,1 @@
+"""The gateway's side of the dispatcher: data sets, sources, answers and subscriptions."""

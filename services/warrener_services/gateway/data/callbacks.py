@@ -1,0 +1,76 @@
+"""The answers to deferred tasks. A token names one try of one task, and can do nothing else."""
+
+from __future__ import annotations
+
+import json
+import re
+from functools import partial
+
+from warrener.client.views.data import (
+    CallbackAsked,
+    CallbackView,
+)
+from warrener.dispatch.journal import Journal
+from warrener.dispatch.topics import (
+    ANSWER,
+    answers_topic,
+    short_digest,
+    task_name,
+)
+from warrener.errors import InvalidWorkflow, NotFound, Refused
+from warrener.ids import RunId, TaskRef
+from warrener.kinds import MAX_OUTPUT_BYTES
+from warrener.messages.keys import same_token
+from warrener.states import FINAL
+from warrener.store import Transaction
+from warrener.store.evidence import Stray
+from warrener.store.tasks import TaskRow
+from warrener.values.json_text import Json, compact, in_letters
+from warrener.values.problems import not_json, sentences
+from warrener_services.gateway.gateway import Gateway
+
+_TOKEN = re.compile(r"([0-9a-z]{16})\.([0-9]{1,9})\.[0-9a-f]{32}")
+
+
+def checked_json(value: Json, what: str) -> Json:
+    """Return a value that can be the output of a task; raises Refused."""
+    if problems := sentences(not_json(value, (what,))):
+        raise InvalidWorkflow(problems)
+    if (size := len(in_letters(value).encode())) > MAX_OUTPUT_BYTES:
+        raise Refused(
+            f"{what}: it has {size:,} bytes, and {MAX_OUTPUT_BYTES:,} are kept; send the address of larger data"
+        )
+    return value
+
+
+async def answer(gateway: Gateway, token: str, asked: CallbackAsked) -> CallbackView:
+    """Keep the first answer for a token; raises NotFound. A stranger never waits for the lock."""
+    await gateway.read(lambda tx: _task_of(tx, token))
+    body = compact({"output": checked_json(asked.output, "output"), "error": asked.error})
+    return await gateway.turn(partial(_keep, token, body))
+
+
+def _task_of(tx: Transaction, token: str) -> tuple[TaskRow, bool]:
+    """Return the task of a token, and whether the try of that token goes on."""
+    found = _TOKEN.fullmatch(token)
+    for row in tx.tasks.load([TaskRef(RunId(found[1]), int(found[2]))] if found else []).values():
+        passed = json.loads(row.section).get("passed", {}) if row.templated else {}
+        if any(same_token(token, one) for one in passed.get("tokens", ())):
+            return row, token == passed["tokens"][-1] and passed["tries"] == row.tries and row.state not in FINAL
+    raise NotFound("no task has this token; give it whole, as `warrener defer` has printed it")
+
+
+def _keep(token: str, body: str, journal: Journal) -> CallbackView:
+    row, goes_on = _task_of(journal.tx, token)
+    name, key = answers_topic(row.ref), short_digest(token)
+    if journal.rows.entries.count(1, topic=name, key=key):
+        return CallbackView(fate="double")
+    journal.append(name, key, body)
+    journal.news.add((name, key))
+    wait = journal.rows.waits.one(f"{task_name(row.ref)}/{ANSWER}")
+    if goes_on and (wait is None or key not in wait.conditions or (wait.is_open and '"ends"' not in wait.progress)):
+        return CallbackView(fate="taken")
+    journal.changes.strays.append(
+        Stray(row.run, row.n, row.attempt, "callback", "its answer came too late", body[:16_384], journal.now)
+    )
+    return CallbackView(fate="late")

@@ -1,0 +1,132 @@
+"""Events come in by AMQP, REST and webhooks. Each is stored as it came before it is acknowledged.
+
+A source that is too fast, or too far behind, waits in its own queue or gets the answer 429.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Mapping, Sequence
+from functools import partial
+from itertools import islice
+from typing import NamedTuple
+
+import structlog
+
+from warrener.broker import Delivery
+from warrener.client.views.data import (
+    StoredEvents,
+)
+from warrener.dispatch.consuming.arrivals import event_body
+from warrener.dispatch.journal import Journal
+from warrener.dispatch.topics import (
+    name_in,
+    short_digest,
+    source_topic,
+)
+from warrener.errors import Forged, NotFound, Overloaded, Refused, Unavailable
+from warrener.messages.keys import same_token
+from warrener.messages.topology import ingest
+from warrener.runtime.listening import listen
+from warrener_services.gateway.gateway import Gateway
+
+from .consumers import known
+from .signatures import HEADERS, signature_of
+
+log = structlog.get_logger(__name__)
+
+_AT_ONCE, _BYTES_AT_ONCE = 500, 1024 * 1024
+_MOST_WAITING = 16
+_MOST_HEADERS, _LONGEST_HEADER = 30, 200
+_PRIVATE = ("auth", "cookie", "token", "secret", "signature", "key")
+_BURST_S, _AGAIN_S = 1.0, 0.2
+_FORGED = "there is no such source with a secret, or the signature does not fit: send X-Warrener-Signature: sha256=HMAC"
+
+
+class RawEvent(NamedTuple):
+    """An event as it came. A source takes each `id` once, for as long as the journal has it."""
+
+    body: bytes
+    id: str | None
+    headers: Mapping[str, str]
+
+
+async def store(gateway: Gateway, source: str, events: Sequence[RawEvent], *, may_refuse: bool = True) -> StoredEvents:
+    """Commit events. Raises NotFound, Overloaded, and with `may_refuse` Refused for one that is too large."""
+    name, clock = source_topic(source), asyncio.get_running_loop().time
+    rule = json.loads((await gateway.read(lambda tx: known(tx.dispatch, name))).rule)
+    if may_refuse and (size := max(len(one.body) for one in events)) > rule["max_bytes"]:
+        raise Refused(
+            f"an event has {size:,} bytes, and max_bytes of {source} is {rule['max_bytes']:,}; nothing was stored"
+        )
+    flow = gateway.flows.inflows[source]
+    if (ahead_s := flow.free_s - clock() - _BURST_S) > 0 or flow.waiting >= _MOST_WAITING:
+        raise Overloaded(
+            f"the events of {source} come faster than it takes them; nothing was stored",
+            retry_after_s=max(ahead_s, _AGAIN_S),
+        )
+    flow.waiting += 1
+    try:
+        async with flow.turn:
+            stored = await gateway.turn(partial(_append, name, events, rule["backlog"]))
+    finally:
+        flow.waiting -= 1
+    flow.free_s = max(flow.free_s, clock()) + len(events) / rule["rate"]
+    return stored
+
+
+def _append(name: str, events: Sequence[RawEvent], backlog: int, journal: Journal) -> StoredEvents:
+    after, first = known(journal.rows, name).offset, journal.offset
+    if first - after >= backlog and journal.rows.entries.count(backlog, after=after, topic=name) >= backlog:
+        says = f"{name_in(name)} is {backlog:,} events behind, its backlog; nothing was stored. See `warrener sources`"
+        raise Overloaded(says, retry_after_s=_AGAIN_S)
+    keys = [short_digest(one.id) if one.id else "" for one in events]
+    there, offsets = (
+        {one.key: one.offset for one in journal.rows.entries.among("key", filter(None, keys), topic=name)},
+        [],
+    )
+    for key, one in zip(keys, events, strict=True):
+        if not key or key not in there:
+            there[key] = journal.append(name, key, event_body(one.body, _public(one.headers)))
+        offsets.append(there[key])
+    return StoredEvents(offsets=offsets, new=journal.offset - first)
+
+
+def _public(headers: Mapping[str, str]) -> dict[str, str]:
+    public = (one for one in headers.items() if not any(word in one[0].lower() for word in _PRIVATE))
+    return {
+        name.lower()[:_LONGEST_HEADER]: str(value)[:_LONGEST_HEADER] for name, value in islice(public, _MOST_HEADERS)
+    }
+
+
+async def take_hook(gateway: Gateway, source: str, body: bytes, headers: Mapping[str, str]) -> StoredEvents:
+    """Store a signed event; raises Forged. The same body counts once, so nobody gains by sending a copy."""
+    given = next(filter(None, map(headers.get, HEADERS)), "")
+    row = await gateway.read(lambda tx: tx.dispatch.consumers.one(source_topic(source))) if given else None
+    if row is None or (secret := json.loads(row.rule).get("secret")) is None:
+        raise Forged(_FORGED)
+    try:
+        signature = await signature_of(gateway, secret, body)
+    except Refused as error:
+        log.warning("a webhook cannot be checked", source=source, reason=str(error))
+        raise Unavailable("the gateway cannot check signatures now; its log says why") from None
+    if not same_token(signature, given):
+        raise Forged(_FORGED)
+    return await store(gateway, source, [RawEvent(body, signature, headers)])
+
+
+async def listen_to(gateway: Gateway, source: str) -> None:
+    """Store the events of a source's queue, until cancelled."""
+
+    async def heed(deliveries: Sequence[Delivery]) -> None:
+        events = [RawEvent(one.body, one.message_id, one.headers) for one in deliveries]
+        at_once = max(1, _BYTES_AT_ONCE // max(1, *(len(one.body) for one in events)))
+        while events:
+            try:
+                await store(gateway, source, events[:at_once], may_refuse=False)
+                del events[:at_once]
+            except (Unavailable, NotFound) as error:
+                await asyncio.sleep(error.retry_after_s if isinstance(error, Overloaded) else 1)
+
+    await listen(gateway.broker, [ingest(source)], heed, rng=gateway.rng, prefetch=_AT_ONCE)

@@ -1,0 +1,1 @@
+"""The routes of data sets, events, the cache, circuits and subscriptions."""

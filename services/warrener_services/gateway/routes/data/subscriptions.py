@@ -1,0 +1,86 @@
+"""Subscriptions and their events."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Annotated
+
+from fastapi import APIRouter, Header, Query
+from fastapi.responses import StreamingResponse
+
+from warrener.client.views.data import (
+    Affected,
+    SubscriptionAsked,
+    SubscriptionView,
+    WatchedPage,
+)
+from warrener.dispatch.subscriptions import MOST_SUBSCRIPTIONS
+from warrener.dispatch.topics import (
+    topic,
+)
+from warrener.errors import Refused, TaskFailed
+from warrener.messages.topology import watch
+from warrener.messages.wire import NameText
+from warrener.transfers.requests import GuardedHttp
+from warrener.values.bounds import Serial
+from warrener_services.gateway.data import watching
+from warrener_services.gateway.data.signatures import signature_of
+from warrener_services.gateway.gateway import HEEDED_WITHIN_S
+from warrener_services.gateway.routes.given import TheGateway, TheProject
+
+router = APIRouter(tags=["subscriptions"])
+
+
+@router.post("/subscriptions/{name}", summary="Make or change a subscription")
+async def subscribe(
+    name: NameText, asked: SubscriptionAsked, project: TheProject, gateway: TheGateway
+) -> SubscriptionView:
+    """Answer once schedulers heed it: every event after the answer is kept."""
+    if asked.webhook and asked.secret:
+        await signature_of(gateway, asked.secret, b"")
+        try:
+            await GuardedHttp(gateway.hosts).check(asked.webhook)
+        except TaskFailed as error:
+            raise Refused(f"webhook: {error}") from error
+    if asked.amqp:
+        await gateway.broker.declare([watch(project, name)])
+    row = await gateway.turn(lambda journal: watching.subscribe(journal, project, topic("watch", project, name), asked))
+    gateway.flows.changed.set()
+    await asyncio.sleep(HEEDED_WITHIN_S)
+    return watching.subscription_view(row)
+
+
+@router.post("/subscriptions/{name}/remove", summary="End a subscription")
+async def unsubscribe(name: NameText, project: TheProject, gateway: TheGateway) -> Affected:
+    """Keep no more events for it. Its queue stays in the broker."""
+    its = topic("watch", project, name)
+    await gateway.turn(lambda journal: journal.rows.subscriptions.drop([watching.known(journal.rows, its).name]))
+    gateway.flows.changed.set()
+    return Affected(number=1)
+
+
+@router.get("/subscriptions", summary="List subscriptions")
+async def subscriptions(project: TheProject, gateway: TheGateway) -> list[SubscriptionView]:
+    """List those of a project."""
+    rows = await gateway.read(lambda tx: tx.dispatch.subscriptions.find(MOST_SUBSCRIPTIONS, project=project))
+    return [*map(watching.subscription_view, rows)]
+
+
+@router.get("/subscriptions/{name}/events", summary="Return the next events")
+async def events(
+    name: NameText, project: TheProject, gateway: TheGateway, after: Serial | None = None,
+    wait_s: Annotated[float, Query(ge=0, le=20, allow_inf_nan=False)] = 0,
+) -> WatchedPage:  # fmt: skip
+    """Return those behind an offset, or the oldest. 409: some behind that offset are gone."""
+    return await watching.next_page(gateway, topic("watch", project, name), after, wait_s)
+
+
+@router.get("/subscriptions/{name}/stream", summary="Stream the events", response_class=StreamingResponse)
+async def stream(
+    name: NameText, project: TheProject, gateway: TheGateway, after: Serial | None = None,
+    last_event_id: Annotated[Serial | None, Header()] = None,
+) -> StreamingResponse:  # fmt: skip
+    """Send server-sent events. Their ids are offsets, so `Last-Event-ID` resumes."""
+    its = topic("watch", project, name)
+    first = await watching.next_page(gateway, its, after if last_event_id is None else last_event_id, 0)
+    return StreamingResponse(watching.stream(gateway, its, first), media_type="text/event-stream")
