@@ -19,6 +19,7 @@ from warrener.errors import Refused, WarrenerError
 from warrener_services.cli.fleet import scheduling
 from warrener_services.cli.runs import plan
 
+from .data import cache, circuits, consumers, datasets, events, subscriptions
 from .doctor import command as doctor
 from .fleet import drain, elastic, find, limits, targets, workers
 from .imports import import_
@@ -88,7 +89,8 @@ def _top(
 
 for _part in (
     submit, runs, tasks, interventions, revisions, logs, init, validate, plan, import_,
-    deploy, schedules, backfill, serve, workers, drain, limits,
+    deploy, schedules, backfill, datasets, consumers, events, cache, circuits, subscriptions,
+    serve, workers, drain, limits,
     scheduling, targets, find, settings, config, health, elastic, parked, alerts, archive, backup, clean, doctor,
 ):  # fmt: skip
     _part.register(app)

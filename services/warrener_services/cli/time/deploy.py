@@ -51,8 +51,6 @@ def deploy(
     from warrener.client.blocking import Client
     from warrener_services.cli.screen import say, say_json
 
-    from .shown import outlook
-
     definitions, problems, found = _read(files), list[str](), {}
     with Client() as client:
         for file, one in definitions.items():
@@ -68,7 +66,7 @@ def deploy(
                 found[file] = client.deploy(workflow, project=project, owner=owner, after=view.version - 1)
             if not as_json:
                 stands = "is unchanged at" if not view.changes else "would be" if dry_run else "is deployed as"
-                say(f"{view.workflow} {stands} version {view.version}. {outlook(found[file])}")
+                say(f"{view.workflow} {stands} version {view.version}. {_starts(definitions[file], found[file])}")
     if as_json:
         say_json([*found.values()])
 
@@ -81,6 +79,17 @@ def undeploy(workflow: TheWorkflow, *, project: ItsProject = None, as_json: AsJs
     with Client() as client:
         view = client.undeploy(workflow, project=project)
     say_json(view) if as_json else say(f"{workflow} is not deployed any more.")
+
+
+def _starts(definition: Definition, view: Deployed) -> str:
+    from warrener.workflows.written import listed
+
+    from .shown import outlook
+
+    if not (trigger := definition.definition.get("on")):
+        return outlook(view)
+    by_data = f"Announcements of {', '.join(listed(trigger['datasets']))} start it."
+    return by_data if view.state == "unscheduled" else f"{by_data} {outlook(view)}"
 
 
 def _read(files: Sequence[str]) -> dict[str, Definition]:

@@ -1,0 +1,1 @@
+"""The commands for data sets, events, the cache, circuits and subscriptions."""
