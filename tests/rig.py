@@ -467,7 +467,7 @@ def _check_run(run: RunRow, rows: list[TaskRow]) -> None:
     missing = run.tasks - len(rows)
     assert missing >= 0 if run.state == "accepted" else not missing  # it grows
     assert run.unfinished == missing + sum(row.finished_at is None for row in rows)
-    assert run.failed == sum(row.state in (State.FAILED, State.EXPIRED) and not row.excused for row in rows)
+    assert run.failed == sum(row.has_failed and not row.excused for row in rows)
     assert run.cancelled == counted[State.CANCELLED]
     assert (run.state in final) == (run.unfinished == 0) == (run.finished_at is not None)
 

@@ -15,13 +15,13 @@ from pydantic import ValidationError
 
 from ssh_servers import behind_ssh, shared_sshd
 from warrener.errors import Refused, TaskFailed, Unavailable
+from warrener.files.secrets import fetch
 from warrener.settings import Settings
 from warrener.ssh.hosts import SshHosts
 from warrener.ssh.trust import OfferedKey, pin
 from warrener_services.cli.doctor.jobs.visit import SURVEY
 from warrener_services.cli.fleet.host_keys import compare_and_pin
 from warrener_services.job_submission.place import JobsPlace
-from warrener_services.job_submission.redaction import fetch
 
 STRANGE = asyncssh.generate_private_key("ssh-ed25519")
 

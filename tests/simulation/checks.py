@@ -15,7 +15,7 @@ from simulation.store import LIMITS, Disk
 from simulation.trace import Trace
 from simulation.work import Ledger
 from warrener.ids import AttemptRef, RunId
-from warrener.runs import COUNTS_AS_CANCELLED, COUNTS_AS_FAILED
+from warrener.runs import COUNTS_AS_CANCELLED
 from warrener.runs import FINAL as FINAL_RUNS
 from warrener.states import FINAL, IN_FLIGHT, MOVES, Move, State
 from warrener_services.scheduler.acts.flow.successors import ASKS
@@ -174,7 +174,7 @@ class Checks:
             wanted = (
                 len(own),
                 sum(task.state not in FINAL for task in own.values()),
-                sum(task.state in COUNTS_AS_FAILED and not task.excused for task in own.values()),
+                sum(task.has_failed and not task.excused for task in own.values()),
                 sum(task.state in COUNTS_AS_CANCELLED for task in own.values()),
             )
             if (count, unfinished, failed, cancelled) != wanted:

@@ -6,7 +6,7 @@ import inspect
 from collections.abc import Iterator, Mapping
 from importlib import import_module
 from pathlib import Path
-from pkgutil import iter_modules
+from pkgutil import walk_packages
 from re import _parser  # type: ignore[attr-defined]
 from typing import Annotated, Any
 
@@ -15,7 +15,7 @@ from fastapi.dependencies.utils import get_flat_params
 from pydantic import BaseModel, Field, TypeAdapter, ValidationError
 
 import warrener
-from warrener.client.views import alerts, fleet, runs, scheduling, tasks
+from warrener.client.views import alerts, data, fleet, runs, schedules, scheduling, tasks
 from warrener.errors import InvalidMessage
 from warrener.messages.heartbeats import Heartbeat
 from warrener.messages.kinds import KINDS
@@ -29,7 +29,7 @@ MODELS: dict[str, type[BaseModel]] = {
     **KINDS,
     **{
         name: found
-        for part in (alerts, fleet, runs, scheduling, tasks)
+        for part in (alerts, data, fleet, runs, schedules, scheduling, tasks)
         for name, found in vars(part).items()
         if inspect.isclass(found) and issubclass(found, BaseModel) and found is not BaseModel
     },
@@ -68,7 +68,7 @@ def parameters() -> list[tuple[str, Checks]]:
     """Go through what the gateway reads from paths, queries and headers."""
     return [
         part
-        for module in iter_modules(routes.__path__, f"{routes.__name__}.")
+        for module in walk_packages(routes.__path__, f"{routes.__name__}.")
         for route in getattr(getattr(import_module(module.name), "router", None), "routes", ())
         for given in get_flat_params(route.dependant)
         for part in parts(

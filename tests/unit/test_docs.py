@@ -18,6 +18,7 @@ from warrener.settings import Settings
 from warrener.settings.shown import meanings
 from warrener.states import State
 from warrener.stores.tables import metadata
+from warrener.workflows.data.consumers import checked_sources
 from warrener.workflows.fields.task_fields import TaskFields
 from warrener.workflows.planning import RunFacts
 from warrener.workflows.reading.admin_files import read_admin_file
@@ -58,6 +59,10 @@ def test_every_workflow_of_the_documentation_is_accepted_and_written_back_the_sa
     if text.startswith("classes:"):
         (tmp_path / "scheduling.yaml").write_text(text)
         assert read_admin_file(tmp_path / "scheduling.yaml", read_scheduling)
+        return
+    if text.startswith("sources:"):
+        (tmp_path / "sources.yaml").write_text(text)
+        assert read_admin_file(tmp_path / "sources.yaml", checked_sources)
         return
     assert text.startswith("workflow:"), "an example is a whole workflow"
     assert read_workflow(Workflow.from_yaml(text).to_yaml()).digest == read_workflow(text).digest

@@ -7,7 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from warrener.errors import Cause, TaskFailed
-from warrener_services.job_submission.redaction import RedactedText, Redaction, fetch
+from warrener.files.secrets import fetch
+from warrener_services.job_submission.redaction import RedactedText, Redaction
 
 
 @pytest.fixture

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from warrener.workflows.imports.oozie.expressions import Names, Untranslatable, as_condition
-from warrener.workflows.packed import truth
 from warrener.workflows.templates.filters import Budget
+from warrener.workflows.templates.templates import truth
 
 NAMES = Names(lambda name: f"params.{name}", lambda node, key: f"tasks.{node}.output.{key}")
 KNOWN = {"params": {"n": "10", "yes": "TRUE", "nil": "", "half": "ue"}, "tasks": {"a": {"output": {"k": " v "}}}}

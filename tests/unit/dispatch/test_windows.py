@@ -1,0 +1,142 @@
+"""Windows over other runs, and the urgency that waiters lend."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from typing import Any
+
+import pytest
+
+from mill import Mill
+from rig import call, job, jobber
+from warrener.errors import Refused
+from warrener.rules.ordering import NEVER
+from warrener.rules.time.windows import read_window
+from warrener.values.zones import zone_of
+
+
+def waiter(mill: Mill, runs: str, **more: Any) -> str:
+    return mill.begin({"a": call(awaits={"workflow": "up", "runs": runs, **more}), "b": call(needs=["a"])})
+
+
+@pytest.mark.parametrize(
+    ("text", "zone", "logical", "begins", "hours"),
+    [
+        ("TODAY", "Europe/Berlin", "2026-03-29T12:00Z", "2026-03-28T23:00Z", 23),
+        ("TODAY-6..TODAY", "Europe/Berlin", "2026-10-25T22:30Z", "2026-10-18T22:00Z", 7 * 24 + 1),
+        ("HOUR-3..HOUR", "Asia/Kolkata", "2026-03-01T12:10Z", "2026-03-01T08:30Z", 4),
+        ("HOUR", "Europe/Berlin", "2026-10-25T01:30Z", "2026-10-25T01:00Z", 1),
+        ("MINUTE+1..MINUTE+30", "UTC", "2026-03-01T12:10:30Z", "2026-03-01T12:11Z", 0.5),
+    ],
+)
+def test_a_window_is_an_interval_in_its_zone(text: str, zone: str, logical: str, begins: str, hours: float) -> None:
+    first = datetime.fromisoformat(begins)
+    assert read_window(text).interval(datetime.fromisoformat(logical), zone_of(zone)) == (
+        first,
+        first + timedelta(hours=hours),
+    )
+
+
+def test_a_window_has_made_and_expected_fires_and_counts_those_before_the_beginning(mill: Mill) -> None:
+    mill.put_up("up", schedule="30 * * * *")
+    mill.go_to("12:30")
+    mill.end()
+    mill.go_to("13:00")
+    run = waiter(mill, "HOUR-3..HOUR")
+    assert "1 of 4, 2 before the beginning; missing: 2026-03-01T13:30:00Z (expected)" in mill.why(run)
+    mill.put_up("up", schedule="15,30,45 * * * *")  # it is resolved once
+    for time in ("13:15", "13:30"):
+        mill.crash()
+        mill.go_to(time)
+        assert mill.task(run).state == "deferred"
+        mill.end()
+    assert mill.task(run).state == "ordered"
+
+
+@pytest.mark.parametrize(("rule", "state"), [("ignore", "ordered"), ("wait", "deferred"), ("fail", "upstream_failed")])
+def test_before_the_first_fire_and_a_backfill(mill: Mill, rule: str, state: str) -> None:
+    mill.put_up("up", schedule="@daily")
+    run = waiter(mill, "TODAY-1", before_first=rule)
+    assert mill.task(run).state == state
+    mill.client.backfill("up", "2026-02-28", "2026-02-28")
+    mill.later()
+    mill.end()
+    assert mill.task(run).state != "deferred"
+
+
+@pytest.mark.parametrize(("rule", "state"), [("ok", "ordered"), ("fail", "upstream_failed")])
+def test_a_skipped_fire_tells_its_waiters(mill: Mill, rule: str, state: str) -> None:
+    mill.put_up("up", schedule={"cron": "30 * * * *", "misfire": "skip"})
+    run = waiter(mill, "HOUR", skipped=rule)
+    mill.go_to("12:50")
+    assert mill.task(run).state == state
+
+
+def test_a_failure_fails_its_waiters_at_once_unless_they_hope_for_a_rerun(mill: Mill) -> None:
+    up = mill.begin({"a": call()}, "up")
+    run, hoping = waiter(mill, "TODAY"), waiter(mill, "TODAY", failed="wait")
+    mill.end(cause="error")
+    assert (mill.run(run).state, mill.task(run).state, mill.task(hoping).state) == (
+        "failed",
+        "upstream_failed",
+        "deferred",
+    )
+    assert up in mill.task(run, 1).message
+    mill.begin({"a": call()}, "up")  # no member of theirs
+    for one in (up, run):
+        mill.wish(one, "retry")
+    mill.end(up)
+    assert (mill.task(run).state, mill.task(hoping).state) == ("ordered", "ordered")
+
+
+@pytest.mark.parametrize(
+    ("runs", "state"),
+    [("LAST_RUN", "upstream_failed"), ("LAST_RUN-2..LAST_RUN-1", "ordered"), ("LAST_SUCCESS", "ordered")],
+)
+def test_the_last_runs(mill: Mill, runs: str, state: str) -> None:
+    for report in ({}, {"cause": "error"}):
+        mill.end(mill.begin({"a": call()}, "up"), **report)
+        mill.later()
+    assert mill.task(waiter(mill, runs)).state == state
+
+
+def test_a_timeout_has_one_clock_and_is_alerted_at_its_half(mill: Mill) -> None:
+    mill.put_up("up", schedule="@daily")
+    run = mill.begin({"a": call(awaits={"workflow": "up", "runs": "TODAY+1", "timeout": "2h"}, retry=5)})
+    mill.go_to("13:00")
+    assert "2026-03-02T00:00:00Z" in mill.alerted("wait-stuck")[0][0]
+    mill.crash()
+    mill.go_to("14:00")
+    assert (mill.task(run).state, mill.task(run).cause, mill.alerted("wait-stuck")[1][1]) == ("failed", "timeout", True)
+
+
+def test_a_window_without_a_fire_is_refused_at_the_door_and_fails_behind_it(mill: Mill) -> None:
+    mill.put_up("up", schedule="0 0 * * FRI")
+    with pytest.raises(Refused, match=r"awaits\[0\]: TODAY can never be met"):
+        mill.put_up("w", schedule="@daily", awaits={"workflow": "up", "runs": "TODAY"})
+    assert "can never be met" in mill.task(waiter(mill, "TODAY")).message
+
+
+def test_circles_are_found_among_workflows_and_among_runs(mill: Mill) -> None:
+    mill.put_up("x", awaits={"workflow": "y", "runs": "TODAY"})
+    with pytest.raises(Refused, match="y → x → y"):
+        mill.put_up("y", awaits={"workflow": "x", "runs": "TODAY"})
+    mill.put_up("y", awaits={"workflow": "x", "runs": "TODAY-1"})
+    runs = waiter(mill, "TODAY"), mill.begin({"a": call(awaits={"workflow": "w", "runs": "TODAY"})}, "up")
+    assert [mill.run(run).state for run in runs] == ["failed"] * 2
+    assert sum("in a circle" in mill.task(run).message for run in runs) == 1
+
+
+def test_urgency_is_lent_along_the_whole_graph_until_the_waiter_goes(mill: Mill) -> None:
+    bulk = mill.begin({"a": job(priority=5)}, "bulk")
+    first = mill.begin({"a": job(priority=1, expect=10, produces="d/1")}, "first")
+    other = mill.begin({"a": job(priority=1, produces="d/2")}, "first")
+    mill.begin({"a": call(priority=0, awaits={"dataset": "d/1"})}, "up")
+    urgent = {"a": call(priority=8, deadline="1h", expect=60, awaits={"workflow": "up", "runs": "TODAY"})}
+    run, row = mill.begin(urgent), mill.task(first)
+    assert (row.priority, row.deadline_at, row.minus_path_s) == (8, mill.task(run).deadline_at, -70)
+    mill.wish(run, "cancel")
+    assert (mill.task(first).priority, mill.task(first).deadline_at) == (1, NEVER)
+    mill.begin(urgent)
+    mill.hire(jobber("j", slots=3))
+    assert [one.run for one in mill.orders] == [first, bulk, other]
