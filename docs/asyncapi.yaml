@@ -281,6 +281,52 @@ channels:
     parameters:
       token:
         description: 1 to 32 of a-z and 0-9, new for each question
+  looks:
+    description: The dispatcher asks one worker for files, URLs or jobs; signed with orders.key.
+    address: look.{worker}
+    messages:
+      ask-looks:
+        $ref: '#/components/messages/ask-looks'
+    bindings:
+      amqp:
+        is: routingKey
+        exchange:
+          name: warrener.control
+          type: topic
+          durable: true
+        bindingVersion: 0.3.0
+    x-queue:
+      name: control.{who}
+      durable: false
+      exclusive: true
+      arguments:
+        x-max-priority: 10
+    parameters:
+      worker:
+        description: the worker's name, 1 to 64 of a-z, 0-9 and -
+  sightings:
+    description: The answer, for whoever asked.
+    address: look.{worker}.{token}
+    messages:
+      sightings:
+        $ref: '#/components/messages/sightings'
+    bindings:
+      amqp:
+        is: routingKey
+        exchange:
+          name: warrener.control
+          type: topic
+          durable: true
+        bindingVersion: 0.3.0
+    x-queue:
+      name: control.{who}
+      durable: false
+      exclusive: true
+      arguments:
+        x-max-priority: 10
+    parameters:
+      worker:
+        description: the worker's name, 1 to 64 of a-z, 0-9 and -
   demands:
     description: 'What a scheduler wants of each lane: for other schedulers, workers of several kinds, and elastic.'
     address: demand
@@ -488,6 +534,20 @@ operations:
     summary: 'Sent by: scheduler'
     messages:
     - $ref: '#/channels/ends/messages/ends'
+  send-looks:
+    action: send
+    channel:
+      $ref: '#/channels/looks'
+    summary: 'Sent by: scheduler'
+    messages:
+    - $ref: '#/channels/looks/messages/ask-looks'
+  send-sightings:
+    action: send
+    channel:
+      $ref: '#/channels/sightings'
+    summary: 'Sent by: worker'
+    messages:
+    - $ref: '#/channels/sightings/messages/sightings'
   send-demands:
     action: send
     channel:
@@ -692,6 +752,26 @@ components:
       bindings:
         amqp:
           messageType: whole-log/1
+          bindingVersion: 0.3.0
+    ask-looks:
+      name: ask-looks/1
+      summary: Looks for one life of a worker, under `look.<worker>`. Signed as orders are.
+      contentType: application/json
+      payload:
+        $ref: '#/components/schemas/AskLooks'
+      bindings:
+        amqp:
+          messageType: ask-looks/1
+          bindingVersion: 0.3.0
+    sightings:
+      name: sightings/1
+      summary: The answer, in the order of the looks, under `look.<worker>.<token>`.
+      contentType: application/json
+      payload:
+        $ref: '#/components/schemas/Sightings'
+      bindings:
+        amqp:
+          messageType: sightings/1
           bindingVersion: 0.3.0
     ask-ends:
       name: ask-ends/1
@@ -1071,6 +1151,58 @@ components:
       - token
       title: AskEnds
       type: object
+    AskLooks:
+      description: Looks for one life of a worker, under `look.<worker>`. Signed as orders are.
+      properties:
+        to:
+          default: ''
+          maxLength: 255
+          title: To
+          type: string
+        expires_at:
+          anyOf:
+          - format: date-time
+            type: string
+          - type: 'null'
+          default: null
+          title: Expires At
+        kid:
+          default: ''
+          pattern: ^[0-9a-f]{0,32}$
+          title: Kid
+          type: string
+        project:
+          default: default
+          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          title: Project
+          type: string
+        kind:
+          const: ask-looks/1
+          default: ask-looks/1
+          title: Kind
+          type: string
+        boot:
+          pattern: ^[0-9a-z]{1,32}$
+          title: Boot
+          type: string
+        token:
+          pattern: ^[0-9a-z]{1,32}$
+          title: Token
+          type: string
+        looks:
+          items:
+            $ref: '#/components/schemas/LookAt'
+          maxItems: 10
+          minItems: 1
+          title: Looks
+          type: array
+      required:
+      - boot
+      - kind
+      - looks
+      - token
+      title: AskLooks
+      type: object
     AskWholeLog:
       description: 'A gateway asks a worker for the whole log of an attempt, page by page.
 
@@ -1368,6 +1500,7 @@ components:
       - before
       - after
       - lost
+      - target_down
       - poison
       - refused
       - cancelled
@@ -2488,6 +2621,39 @@ components:
       - worker
       title: Logs
       type: object
+    LookAt:
+      description: One look. `at` is a place, or the id of a job, which `end` kills first; `job` is as it was launched.
+      properties:
+        what:
+          enum:
+          - file
+          - http
+          - job
+          - end
+          title: What
+          type: string
+        at:
+          maxLength: 2000
+          title: At
+          type: string
+        done:
+          default: ''
+          maxLength: 2000
+          title: Done
+          type: string
+        framework:
+          default: ''
+          maxLength: 255
+          title: Framework
+          type: string
+        job:
+          default: null
+          title: Job
+      required:
+      - what
+      - at
+      title: LookAt
+      type: object
     LostLane:
       description: 'A lane whose queue was deleted: earlier orders in it are gone, unless they were begun.'
       properties:
@@ -2976,6 +3142,10 @@ components:
           default: false
           title: Out Of Memory
           type: boolean
+        target_down:
+          default: false
+          title: Target Down
+          type: boolean
         used:
           anyOf:
           - $ref: '#/components/schemas/Used'
@@ -3252,6 +3422,83 @@ components:
       - info
       title: Severity
       type: string
+    Sighting:
+      description: 'The result of a look.
+
+
+        A place is `there` or `absent`, and its `mark` changes when it does. A job is `running`, has `succeeded` or
+
+        `failed`, or is `absent`. `down`: the target cannot be asked now. `refused`: this worker must not ask it.'
+      properties:
+        state:
+          enum:
+          - there
+          - absent
+          - running
+          - succeeded
+          - failed
+          - down
+          - refused
+          title: State
+          type: string
+        mark:
+          default: ''
+          maxLength: 1000
+          title: Mark
+          type: string
+        says:
+          default: ''
+          maxLength: 1000
+          title: Says
+          type: string
+        output:
+          default: null
+          title: Output
+      required:
+      - state
+      title: Sighting
+      type: object
+    Sightings:
+      description: The answer, in the order of the looks, under `look.<worker>.<token>`.
+      properties:
+        to:
+          default: ''
+          maxLength: 255
+          title: To
+          type: string
+        expires_at:
+          anyOf:
+          - format: date-time
+            type: string
+          - type: 'null'
+          default: null
+          title: Expires At
+        kid:
+          default: ''
+          pattern: ^[0-9a-f]{0,32}$
+          title: Kid
+          type: string
+        project:
+          default: default
+          pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+          title: Project
+          type: string
+        kind:
+          const: sightings/1
+          default: sightings/1
+          title: Kind
+          type: string
+        sightings:
+          items:
+            $ref: '#/components/schemas/Sighting'
+          maxItems: 10
+          title: Sightings
+          type: array
+      required:
+      - kind
+      - sightings
+      title: Sightings
+      type: object
     Stop:
       description: 'Stop this attempt: it is cancelled, or no longer yours.'
       properties:
@@ -3421,6 +3668,10 @@ components:
           maxItems: 1024
           title: Shards
           type: array
+        dispatch:
+          default: false
+          title: Dispatch
+          type: boolean
       required:
       - kind
       - shards

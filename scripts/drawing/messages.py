@@ -20,6 +20,7 @@ from warrener.messages.heartbeats import Heartbeat, RollCall
 from warrener.messages.hints import Demand, Elastic, Members, Wake
 from warrener.messages.kinds import KINDS
 from warrener.messages.logs import AskWholeLog, Logs, WholeLog
+from warrener.messages.looks import AskLooks, Sightings
 from warrener.messages.orders import Answers, NameTaken, Orders
 from warrener.messages.reports import Claims, Reports
 from warrener.messages.run_ends import AskEnds, Ends
@@ -73,6 +74,10 @@ _WAYS = (
          (AskEnds,), "A worker that cleans its site asks schedulers which runs are over."),
     _Way("ends", topology.CONTROL, "ends.{token}", topology.control("{who}", "ends.{token}"), "scheduler",
          (Ends,), "Which of them are, for whoever asked; signed with orders.key."),
+    _Way("looks", topology.CONTROL, "look.{worker}", topology.control("{who}", "look.{worker}"), "scheduler",
+         (AskLooks,), "The dispatcher asks one worker for files, URLs or jobs; signed with orders.key."),
+    _Way("sightings", topology.CONTROL, "look.{worker}.{token}", topology.control("{who}", "look.{worker}.{token}"),
+         "worker", (Sightings,), "The answer, for whoever asked."),
     _Way("demands", topology.CONTROL, "demand", topology.control("{who}", "demand"), "scheduler", (Demand,),
          "What a scheduler wants of each lane: for other schedulers, workers of several kinds, and elastic."),
     _Way("pools", topology.CONTROL, "elastic", topology.control("{who}", "elastic"), "elastic", (Elastic,),
