@@ -27,7 +27,7 @@ from warrener.ids import BootId, RunId
 from warrener.rules.alerts import Alert
 from warrener.rules.fleet.penalties import Penalty
 from warrener.store.admin_files import AdminFile
-from warrener.store.alerts import Alerts, Delays, Letters
+from warrener.store.alerts import Alerts, Delays, Letters, Mailboxes
 from warrener.store.configuration import Configuration
 from warrener.store.evidence import Evidence, LogPiece, ParkedMessage, Stray
 from warrener.store.intents import Intents, Intervention, Wish
@@ -37,7 +37,7 @@ from warrener.store.maps import ItemsRow, MapRow, Maps
 from warrener.store.past import Past
 from warrener.store.restraints import Death, Restraints
 from warrener.store.run_times import RunTimes
-from warrener.store.runs import DefinitionRow, Mark, RunRow, Runs
+from warrener.store.runs import DefinitionRow, Mark, Packs, RunRow, Runs
 from warrener.store.schedules import BackfillRow, FireRow, Fires, ScheduleRow, Schedules
 from warrener.store.shards import Schedulers, Shards
 from warrener.store.tasks import AttemptRow, Need, TaskChange, TaskRow, Tasks, UsageRow
@@ -103,6 +103,7 @@ class Transaction(Protocol):
     shards: Shards
     schedulers: Schedulers
     runs: Runs
+    packs: Packs
     tasks: Tasks
     maps: Maps
     mail: Mail
@@ -115,6 +116,7 @@ class Transaction(Protocol):
     scheduling: AdminFile
     alerts: Alerts
     letters: Letters
+    mailboxes: Mailboxes
     delays: Delays
     restraints: Restraints
     limits: Limits

@@ -153,6 +153,31 @@ class Letters(Protocol):
         ...
 
 
+CODE_FOLD = "code:"
+"""The fold of a letter with the code for an address, before the owner's name."""
+
+
+@dataclass(frozen=True, slots=True)
+class Mailbox:
+    """The confirmed `address` of an owner, and a `wanted` one that waits for its code."""
+
+    owner: str
+    address: str | None
+    wanted: str | None
+    code_digest: str | None
+    set_at: datetime
+
+
+class Mailboxes(Protocol):
+    """The mailboxes of owners. Writers take turns by `Letters.hold`."""
+
+    def of(self, owners: Collection[str]) -> dict[str, Mailbox]: ...
+    def page(self, after: str, limit: int) -> Sequence[Mailbox]: ...
+    def with_code(self, digest: str) -> Mailbox | None: ...
+    def put(self, mailbox: Mailbox) -> None: ...
+    def remove(self, owner: str) -> None: ...
+
+
 @dataclass(frozen=True, slots=True)
 class LateTask:
     """A task without a result at its deadline."""

@@ -1,7 +1,8 @@
-"""Runs and the definitions of their workflows."""
+"""Runs, the definitions of their workflows, and the packs with their code."""
 
 from __future__ import annotations
 
+import hmac
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -44,6 +45,8 @@ class RunRow:
     concurrency: str | None = None
     most_runs: int | None = None
     when_full: str | None = None
+    notify: str | None = None
+    """The occasions on which its owner is told, with blanks between."""
     blocked: bool | None = None
     origin: str | None = None
     """Of a run that a fire has started: the id of its backfill, or an empty text."""
@@ -80,6 +83,40 @@ class DefinitionRow:
     version: str
     definition: str
     created_at: datetime
+    pack: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class PackRow:
+    """A whole pack. `pieces`: their digests, in order. `key` is known to programs with a store only."""
+
+    digest: str
+    key: str = field(repr=False)
+    pieces: Sequence[str]
+
+    def signature(self, until_s: int) -> str:
+        """Return the proof that lets a worker fetch this pack until a moment, in seconds since 1970."""
+        return hmac.new(self.key.encode(), f"{self.digest} {until_s}".encode(), "sha256").hexdigest()[:32]
+
+
+class Packs(Protocol):
+    """The packs. A piece is named by its own digest, so no sender can replace that of another."""
+
+    def offer(self, digest: str, key: str, now: datetime) -> None:
+        """Note that a client wants a pack kept; a known pack keeps its key."""
+        ...
+
+    def add_piece(self, pack: str, content: bytes) -> None: ...
+    def pieces(self, pack: str) -> Collection[str]:
+        """Return the digests of the pieces that have arrived."""
+        ...
+
+    def piece(self, pack: str, digest: str) -> bytes | None: ...
+    def complete(self, digest: str, pieces: Sequence[str]) -> None: ...
+    def whole(self, digest: str) -> PackRow | None: ...
+    def drop_unused(self, before: datetime) -> int:
+        """Drop one pack without a definition that was last offered before a moment; return 1, or 0 without any."""
+        ...
 
 
 class Mark(NamedTuple):

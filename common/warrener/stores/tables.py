@@ -171,6 +171,25 @@ workflows = Table(
     Column("version", Text, nullable=False),
     Column("definition", Text, nullable=False),
     Column("created_at", Moment, nullable=False),
+    Column("pack", Text),  # the digest of its code
+    _partial("workflows_pack", text("pack IS NOT NULL"), "pack"),
+)
+
+packs = Table(
+    "packs",
+    metadata,
+    Column("digest", Text, primary_key=True),
+    Column("key", Text, nullable=False),
+    Column("pieces", Text, nullable=False),  # their digests in order, with blanks between; empty until it is whole
+    Column("offered_at", Moment, nullable=False),
+)
+
+pack_pieces = Table(
+    "pack_pieces",
+    metadata,
+    Column("pack", Text, primary_key=True),
+    Column("digest", Text, primary_key=True),
+    Column("content", LargeBinary, nullable=False),
 )
 
 runs = Table(
@@ -206,6 +225,7 @@ runs = Table(
     Column("concurrency", Text),  # its project and its key
     Column("most_runs", Integer),  # how many runs with that key go on at once
     Column("when_full", Text),
+    Column("notify", Text),  # the occasions on which its owner is told, with blanks between
     Column("blocked", Boolean),  # whether it waits for its time, or for others with its key; none: undecided
     Column("origin", Text),  # if a fire has started it: its backfill, or an empty text
     Column("counts_from", Moment),  # the beginning of its deadlines; none: when its tasks were made
@@ -638,6 +658,16 @@ letters = Table(
     UniqueConstraint("token", name="letters_token"),
     _partial("letters_waiting", text("ended_at IS NULL"), "try_at"),
     Index("letters_fold", "destination", "fold", "id"),
+)
+
+mailboxes = Table(
+    "mailboxes",
+    metadata,
+    Column("owner", Text, primary_key=True),
+    Column("address", Text),
+    Column("wanted", Text),
+    Column("code_digest", Text),
+    Column("set_at", Moment, nullable=False),
 )
 
 deployed = Table(

@@ -6,7 +6,7 @@ from sqlalchemy import Connection
 
 from warrener.store import Changes, Transaction
 from warrener.store.admin_files import AdminFile
-from warrener.store.alerts import Alerts, Delays, Letters
+from warrener.store.alerts import Alerts, Delays, Letters, Mailboxes
 from warrener.store.configuration import Configuration
 from warrener.store.evidence import Evidence
 from warrener.store.intents import Intents
@@ -16,7 +16,7 @@ from warrener.store.maps import Maps
 from warrener.store.past import Past
 from warrener.store.restraints import Restraints
 from warrener.store.run_times import RunTimes
-from warrener.store.runs import Runs
+from warrener.store.runs import Packs, Runs
 from warrener.store.schedules import Fires, Schedules
 from warrener.store.shards import Schedulers, Shards
 from warrener.store.tasks import Tasks
@@ -25,6 +25,7 @@ from warrener.stores.queries.admin_files import SqlAdminFile
 from warrener.stores.queries.alerts.delays import SqlDelays
 from warrener.stores.queries.alerts.episodes import SqlAlerts
 from warrener.stores.queries.alerts.letters import SqlLetters
+from warrener.stores.queries.alerts.mailboxes import SqlMailboxes
 from warrener.stores.queries.configuration import SqlConfiguration
 from warrener.stores.queries.evidence import SqlEvidence
 from warrener.stores.queries.intents import SqlIntents
@@ -34,7 +35,7 @@ from warrener.stores.queries.maps import SqlMaps
 from warrener.stores.queries.past import SqlPast
 from warrener.stores.queries.restraints import SqlRestraints
 from warrener.stores.queries.run_times import SqlRunTimes
-from warrener.stores.queries.runs import SqlRuns
+from warrener.stores.queries.runs import SqlPacks, SqlRuns
 from warrener.stores.queries.shards import SqlSchedulers, SqlShards
 from warrener.stores.queries.tasks import SqlTasks
 from warrener.stores.queries.time.fires import SqlFires
@@ -50,6 +51,7 @@ class SqlTransaction:
         self.shards: Shards = SqlShards(connection)
         self.schedulers: Schedulers = SqlSchedulers(connection)
         self.runs: Runs = SqlRuns(connection)
+        self.packs: Packs = SqlPacks(connection)
         self.tasks: Tasks = SqlTasks(connection)
         self.maps: Maps = SqlMaps(connection)
         self.mail: Mail = SqlMail(connection)
@@ -62,6 +64,7 @@ class SqlTransaction:
         self.scheduling: AdminFile = SqlAdminFile(connection, scheduling)
         self.alerts: Alerts = SqlAlerts(connection)
         self.letters: Letters = SqlLetters(connection)
+        self.mailboxes: Mailboxes = SqlMailboxes(connection)
         self.delays: Delays = SqlDelays(connection)
         self.restraints: Restraints = SqlRestraints(connection)
         self.limits: Limits = SqlLimits(connection)

@@ -1,7 +1,8 @@
-"""Runs and the definitions they execute."""
+"""Runs, the definitions they execute, and the packs with their code."""
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Collection, Sequence
 from dataclasses import fields
 from datetime import datetime
@@ -19,20 +20,33 @@ from sqlalchemy import (
     and_,
     bindparam,
     case,
+    delete,
     exists,
     func,
     select,
     union_all,
+    update,
 )
+from sqlalchemy.dialects import postgresql, sqlite
 
 from warrener.ids import RunId, RunKey, TaskRef
 from warrener.runs import RunState, ending, move_run
-from warrener.store.runs import Mark, RunFilter, RunRow
+from warrener.store.runs import Mark, PackRow, RunFilter, RunRow
 from warrener.stores.queries.intents import is_wanted
 from warrener.stores.queries.search import MOST_RUNS, MOST_TASKS, candidates, conditions_of
 from warrener.stores.queries.shards import among, owned
 from warrener.stores.rows import Rows, texts
-from warrener.stores.tables import IS_ACCEPTED, IS_CONCURRENT, attempts, marks, runs, tasks, workflows
+from warrener.stores.tables import (
+    IS_ACCEPTED,
+    IS_CONCURRENT,
+    attempts,
+    marks,
+    pack_pieces,
+    packs,
+    runs,
+    tasks,
+    workflows,
+)
 
 _NAMES = tuple(field.name for field in fields(RunRow) if field.init)
 _COLUMNS = tuple(runs.c[name] for name in _NAMES)
@@ -266,3 +280,44 @@ def _known(dialect: str) -> tuple[Select[Any], Rows]:
     given = Rows(dialect, {name: Text() for name in RunKey._fields})
     named = and_(*(runs.c[name] == given.table.c[name] for name in RunKey._fields))
     return select(*_COLUMNS).join(given.table, named), given
+
+
+class SqlPacks:
+    """Queries over `packs` and their pieces."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+
+    def offer(self, digest: str, key: str, now: datetime) -> None:
+        insert = postgresql.insert if self._connection.dialect.name == "postgresql" else sqlite.insert
+        new = insert(packs).values(digest=digest, key=key, pieces="", offered_at=now)
+        self._connection.execute(new.on_conflict_do_update(index_elements=["digest"], set_={"offered_at": now}))
+
+    def add_piece(self, pack: str, content: bytes) -> None:
+        insert = postgresql.insert if self._connection.dialect.name == "postgresql" else sqlite.insert
+        row = {"pack": pack, "digest": hashlib.sha256(content).hexdigest(), "content": content}
+        self._connection.execute(insert(pack_pieces).on_conflict_do_nothing(), row)
+
+    def pieces(self, pack: str) -> Collection[str]:
+        return set(self._connection.scalars(select(pack_pieces.c.digest).where(pack_pieces.c.pack == pack)))
+
+    def piece(self, pack: str, digest: str) -> bytes | None:
+        query = select(pack_pieces.c.content).where(pack_pieces.c.pack == pack, pack_pieces.c.digest == digest)
+        content: bytes | None = self._connection.scalar(query)
+        return content
+
+    def complete(self, digest: str, pieces: Sequence[str]) -> None:
+        unfinished = update(packs).where(packs.c.digest == digest, packs.c.pieces == "")
+        self._connection.execute(unfinished.values(pieces=" ".join(pieces)))
+
+    def whole(self, digest: str) -> PackRow | None:
+        row = self._connection.execute(select(packs).where(packs.c.digest == digest, packs.c.pieces != "")).first()
+        return None if row is None else PackRow(digest, row.key, row.pieces.split())
+
+    def drop_unused(self, before: datetime) -> int:
+        unused = (packs.c.offered_at < before) & ~exists().where(workflows.c.pack == packs.c.digest)
+        digest = self._connection.scalar(select(packs.c.digest).where(unused).limit(1).with_for_update())
+        if digest is None:
+            return 0
+        self._connection.execute(delete(pack_pieces).where(pack_pieces.c.pack == digest))
+        return self._connection.execute(delete(packs).where(packs.c.digest == digest)).rowcount
