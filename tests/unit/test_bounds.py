@@ -6,7 +6,7 @@ import inspect
 from collections.abc import Iterator, Mapping
 from importlib import import_module
 from pathlib import Path
-from pkgutil import iter_modules
+from pkgutil import walk_packages
 from re import _parser  # type: ignore[attr-defined]
 from typing import Annotated, Any
 
@@ -68,7 +68,7 @@ def parameters() -> list[tuple[str, Checks]]:
     """Go through what the gateway reads from paths, queries and headers."""
     return [
         part
-        for module in iter_modules(routes.__path__, f"{routes.__name__}.")
+        for module in walk_packages(routes.__path__, f"{routes.__name__}.")
         for route in getattr(getattr(import_module(module.name), "router", None), "routes", ())
         for given in get_flat_params(route.dependant)
         for part in parts(
@@ -125,7 +125,7 @@ def test_no_pattern_lets_a_line_end_through() -> None:
     assert len(patterns) > 4
     for pattern, place in patterns.items():
         check = TypeAdapter(Annotated[str, Field(pattern=pattern)])
-        sample = next(text for text in ("a", "0" * 16, "0" * 32, "class=a") if takes(check, text))
+        sample = next(text for text in ("a", "0" * 16, "0" * 32, "0" * 64, "class=a") if takes(check, text))
         assert place == "AckAsked.note" or not takes(check, f"{sample}\n"), f"{place}: {pattern}"
 
 

@@ -22,6 +22,7 @@ TagText = Annotated[str, StringConstraints(pattern=r"^[^\x00-\x20\x7f,]{1,64}$")
 NoteText = Annotated[str, StringConstraints(max_length=1_000), Storable]
 MOST_TAGS = 20
 """The most tags of a run."""
+DigestText = Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{64}$")]
 Token = Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{32}$")]
 MOST_NAMED = 10_000
 """The most workers, lanes, sites or members that one message names."""

@@ -26,6 +26,19 @@ def called_by(body: Mapping[str, Any]) -> list[str]:
     return list(dict.fromkeys(names))
 
 
+def with_code(bodies: Json, code: Json, problems: list[Problem]) -> Json:
+    """Return the workflows within another one, each with the code of that one."""
+    if not isinstance(bodies, dict):
+        return bodies
+    inner = {name: body for name, body in bodies.items() if isinstance(body, dict)}
+    problems.extend(
+        Problem(("workflows", name, "code"), "only the outermost workflow has code; those within it share that")
+        for name, body in inner.items()
+        if body.get("code", code) != code
+    )
+    return bodies | {name: {**body, "code": code} for name, body in inner.items()} if code else bodies
+
+
 def in_turn(bodies: Mapping[str, Json], called: Calls, problems: list[Problem]) -> list[str]:
     """Return the names of workflows, each after those that it runs; nothing if they run one another in a circle."""
     names = [name for name, body in bodies.items() if isinstance(body, dict)]

@@ -28,7 +28,7 @@ from warrener.values.problems import (
     sentences,
     show,
 )
-from warrener.workflows.children import called_by, composed, in_turn, wrong_params
+from warrener.workflows.children import called_by, composed, in_turn, with_code, wrong_params
 from warrener.workflows.fields import workflow as fields
 from warrener.workflows.fields.outdated import outdated
 from warrener.workflows.fields.params import Param, fill_params
@@ -146,7 +146,9 @@ class Definition:
         inner, told = definition.get("workflows") or {}, list[str]()
         children: Mapping[str, Definition]
         if known is None:
-            children, told = _children(inner, problems, place, accepted=accepted)
+            children, told = _children(
+                with_code(inner, definition.get("code"), problems), problems, place, accepted=accepted
+            )
         else:
             children = {name: known[name] for name in inner if name in known}
         workflow = fields.read(definition, problems)

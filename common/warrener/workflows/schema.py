@@ -310,6 +310,19 @@ _TOP: Schema = {
     "version": _text("A label of this version, in quotes.", maxLength=64),
     "description": _text("For people."),
     "params": _map({"$ref": "#/$defs/param"}, "Parameters: a default, or {type, default, required, description}."),
+    "values": _map({"type": "object"}, "Other defaults of parameters, under names such as prod."),
+    "values_for": _text("The name of the values that hold; --env writes it."),
+    "code": _object(
+        {"digest": _text("Its SHA-256.", pattern="^[0-9a-f]{64}$"), "source": _text("For people.")},
+        required=("digest",), says="The pack with the files of all jobs; --folder writes it.",
+    ),
+    "notify": _object(
+        {
+            "on": {"type": "array", "items": {"enum": ["ended", "failed", "late"]}, "description": "The occasions."},
+            "to": {"enum": ["owner"], "default": "owner", "description": "Admins set the address of an owner."},
+        },
+        required=("on",), says="Mails to the owner of a run.",
+    ),
     "site": _text("The site with the folder of the run; default: that of its first task."),
     "class": _text("The class of its tasks, unless they name another."),
     "concurrency": _object(

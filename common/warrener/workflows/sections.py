@@ -25,6 +25,7 @@ from pydantic import (
 
 from warrener.kinds import Kind
 from warrener.lanes import is_target_name
+from warrener.messages.wire import DigestText
 from warrener.rules.retries import PositiveDuration
 from warrener.target import AFTER_S
 from warrener.values.json_text import Json
@@ -344,6 +345,8 @@ class JobSection(Section):
     """The target that it runs on; None: any worker of jobs without a target of its own."""
     options: Options = Field(default={})
     setup: SetupSection | None = None
+    code: DigestText | None = None
+    """The pack of its workflow."""
 
     @model_validator(mode="before")
     @classmethod

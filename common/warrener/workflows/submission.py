@@ -110,6 +110,7 @@ def make_run(
         concurrency=key and f"{project}/{key}",
         most_runs=None if rule is None else rule.max,
         when_full=None if rule is None else rule.when_full,
+        notify=" ".join(notify["on"]) if (notify := definition.definition.get("notify")) else None,
         blocked=True if not_before else None,
         counts_from=not_before,
         not_before=not_before,
@@ -127,4 +128,5 @@ def facts_of(run: RunRow) -> RunFacts:
 def definition_row(definition: Definition, now: datetime) -> DefinitionRow:
     """Return a definition in the form of the store, with its tasks in their order."""
     text = compact(definition.definition)
-    return DefinitionRow(definition.digest, definition.name, definition.version, text, now)
+    pack = code["digest"] if (code := definition.definition.get("code")) else None
+    return DefinitionRow(definition.digest, definition.name, definition.version, text, now, pack)

@@ -40,6 +40,9 @@ class SectionReader:
         if kind is Kind.JOB and "setup" in section:
             self.problems.append(Problem((*path, "setup"), "only the targets file says that; see `warrener targets`"))
             return None
+        if kind is Kind.JOB and "code" in section:
+            self.problems.append(Problem((*path, "code"), "all jobs share their code; submit it with --folder"))
+            return None
         if kind is Kind.JOB and "environment" in section:
             section = self._with_reference(section, (*path, "environment"))
         return section if self._is_right(kind, section, path) else None

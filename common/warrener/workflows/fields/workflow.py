@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from pydantic import AfterValidator, Field
 
+from warrener.kinds import Kind
+from warrener.messages.wire import DigestText
 from warrener.values.json_text import Json
 from warrener.values.problems import Problem, printable
 from warrener.workflows.fields.checks import NameRule, Written, check_fields, check_name, without_not_built
@@ -19,6 +21,7 @@ from warrener.workflows.fields.params import Param, read_params
 from warrener.workflows.fields.sites import with_sites
 from warrener.workflows.fields.task_fields import ClassName, SiteName, WrittenTask, check_early
 from warrener.workflows.fields.tasks import TaskReader, read_defaults
+from warrener.workflows.fields.values import with_values
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -61,6 +64,20 @@ class Concurrency(Written):
     when_full: Literal["queue", "reject", "replace_waiting", "cancel_running"] = "queue"
 
 
+class CodeFields(Written):
+    """The pack with the files of all jobs; `source` tells people where it came from."""
+
+    digest: DigestText
+    source: str = Field(default="", max_length=2_000)
+
+
+class NotifyFields(Written):
+    """The occasions on which the owner of a run gets a mail."""
+
+    on: tuple[Literal["ended", "failed", "late"], ...] = Field(min_length=1, max_length=3)
+    to: Literal["owner"] = "owner"
+
+
 class WorkflowTop(Written):
     """The top of a workflow."""
 
@@ -68,6 +85,10 @@ class WorkflowTop(Written):
     version: str = Field(default="", max_length=64)
     description: str = ""
     params: dict[str, Any] = Field(default={})
+    values: dict[str, dict[str, Any]] = Field(default={}, max_length=20)
+    values_for: str | None = None
+    code: CodeFields | None = None
+    notify: NotifyFields | None = None
     site: SiteName = ""
     task_class: ClassName = Field(default="", alias="class")
     concurrency: Concurrency | None = None
@@ -107,7 +128,7 @@ def read(definition: Mapping[str, Json], problems: list[Problem]) -> WrittenWork
     if len(header.tasks) > MAX_TASKS:
         problems.append(Problem(("tasks",), f"{len(header.tasks)} tasks; a workflow has at most {MAX_TASKS}"))
         return None
-    params = read_params(header.params, problems)
+    params = with_values(read_params(header.params, problems), header.values, header.values_for, problems)
     for n, name in enumerate(header.closing):
         if name not in header.tasks:
             problems.append(Problem(("finally", n), f"there is no task '{name[:80]}'", name, header.tasks))
@@ -117,6 +138,9 @@ def read(definition: Mapping[str, Json], problems: list[Problem]) -> WrittenWork
     defaults = read_defaults(({"class": header.task_class} if header.task_class else {}) | header.defaults, problems)
     reader = TaskReader(defaults, header.tasks, problems, frozenset(header.closing), groups)
     tasks = with_sites(tuple(reader.read(name) for name in header.tasks), header.site, header.tasks, problems)
+    if header.code is not None:
+        for job in (task for task in tasks if task.kind is Kind.JOB):
+            job.section["code"] = header.code.digest
     if isinstance(header.schedule, dict) and isinstance(zone := header.schedule.get("zone"), str):
         tasks = tuple(_in_zone(task, zone) for task in tasks)
     if sum(task.policy.adds for task in tasks) > MAX_ADDING:

@@ -193,6 +193,10 @@ class Workflow:
         version: str | None = None,
         description: str | None = None,
         params: Mapping[str, Json] | None = None,
+        values: Mapping[str, Mapping[str, Json]] | None = None,
+        values_for: str | None = None,
+        code: Mapping[str, str] | None = None,
+        notify: Mapping[str, Any] | None = None,
         defaults: Mapping[str, Any] | None = None,
         on_failure: str | None = None,
         max_parallel: int | None = None,
@@ -213,6 +217,7 @@ class Workflow:
         self.attempt = Reference("attempt")
         """The number of a task's attempt, from 1."""
         self._top = {"workflow": name, "version": version, "description": description, "params": params, "site": site,
+                     "values": values, "values_for": values_for, "code": code, "notify": notify,
                      "on_failure": on_failure, "max_parallel": max_parallel, "groups": groups, "class": task_class,
                      "concurrency": concurrency, "schedule": schedule, "calendars": calendars}  # fmt: skip
         self._defaults = defaults

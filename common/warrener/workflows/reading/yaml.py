@@ -10,6 +10,7 @@ JSON does not take for a number either. Where a command needs text, numbers stay
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path as FilePath
 from typing import TYPE_CHECKING, Any
@@ -47,11 +48,12 @@ def read_workflow(
     path_or_text: FilePath | str,
     source: str | None = None,
     check: Callable[[Definition], Iterable[Problem]] = lambda _: (),
+    top: Mapping[str, Json] | None = None,
 ) -> Definition:
     """Read a workflow from a file (a Path) or from the text itself (a str).
 
     Raises InvalidWorkflow with all problems as `source:line: where: what`; `source` defaults to the path as
-    given. `check` may find problems of a workflow that is right by itself.
+    given. `check` may find problems of a workflow that is right by itself. `top` replaces fields at its top.
     """
     if isinstance(path_or_text, FilePath):
         name = source or str(path_or_text)
@@ -70,7 +72,7 @@ def read_workflow(
         value = attached(value, folder, lambda other: read_yaml(folder.read(other), other)[0], problems)
         if problems:
             raise InvalidWorkflow(sentences(problems, place))
-    definition = Definition.parse(value, place=place)
+    definition = Definition.parse({**value, **(top or {})}, place=place)
     if found := list(check(definition)):
         raise InvalidWorkflow(sentences(in_order(found, value), place))
     return definition
