@@ -8,6 +8,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from warrener.client import answers, requests
+from warrener.client.mailboxes import AsyncMailboxQuestions, MailboxQuestions
+from warrener.client.packs import AsyncPackQuestions, PackQuestions
 from warrener.client.requests import Ask
 from warrener.client.schedules import AsyncScheduleQuestions, ScheduleQuestions
 from warrener.client.views.alerts import AlertDetail, AlertView, ParkedDetail, ParkedView
@@ -30,7 +32,7 @@ if TYPE_CHECKING:
     from warrener.workflows.python.builder import Workflow
 
 
-class DeploymentQuestions(ScheduleQuestions):
+class DeploymentQuestions(ScheduleQuestions, PackQuestions, MailboxQuestions):
     """The questions of `Client` about the deployment."""
 
     def configuration(self) -> list[ConfiguredView]:
@@ -202,7 +204,7 @@ class DeploymentQuestions(ScheduleQuestions):
         return answers.read(AlertDetail, self._ask(Ask("POST", "/alerts/test", safe=False)))
 
 
-class AsyncDeploymentQuestions(AsyncScheduleQuestions):
+class AsyncDeploymentQuestions(AsyncScheduleQuestions, AsyncPackQuestions, AsyncMailboxQuestions):
     """The questions of `AsyncClient` about the deployment."""
 
     async def configuration(self) -> list[ConfiguredView]:

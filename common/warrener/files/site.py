@@ -11,6 +11,7 @@
 <root>/work/<run>-<n>-<attempt>/    the own folder of a job that names its files
 <root>/printed/<run>-<n>-<attempt>  the whole of a long log, for a time
 <root>/inputs/<sha256>              files that were staged, for other runs that want the same ones
+<root>/packs/<sha256>               packs of code, for other runs that want the same ones
 <root>/removed/<run>                a run that may be retried lost its folder when the site was cleaned
 <root>/guests/<worker>/             the attempts of a worker that have a folder at another site, too
 <root>/site-id                      tells this folder from others, whatever their sites are called
@@ -66,6 +67,10 @@ class Site:
     @property
     def inputs(self) -> Path:
         return self.root / "inputs"
+
+    @property
+    def packs(self) -> Path:
+        return self.root / "packs"
 
     @property
     def environments(self) -> Path:

@@ -6,6 +6,7 @@ from pydantic import Field
 
 from warrener.client.views import Asked, View
 from warrener.ids import DEFAULT_PROJECT
+from warrener.messages.wire import NameText
 from warrener.rules.alerts import Severity
 from warrener.values.bounds import MANY, Number, Text
 from warrener.values.instants import Instant
@@ -80,3 +81,25 @@ class AckAsked(Asked):
     note: str = Field(
         default="", max_length=2_000, pattern=r"^[^\x00-\x08\x0b-\x1f\x7f]*$", description="The action that is taken."
     )
+
+
+class MailboxAsked(Asked):
+    """An address for the mails of `notify`."""
+
+    address: str = Field(max_length=320)
+    owner: NameText | None = Field(default=None, description="Without it: the caller, which is refused for now.")
+
+
+class ConfirmAsked(Asked):
+    """The code that was mailed to an address."""
+
+    code: str = Field(max_length=100)
+
+
+class MailboxView(View):
+    """The mailbox of an owner."""
+
+    owner: Text
+    address: Text | None = Field(default=None, description="The confirmed address, which gets the mails.")
+    wanted: Text | None = Field(default=None, description="An address that waits for its code.")
+    outcome: Text = Field(default="", description="How the mail with the code went.")

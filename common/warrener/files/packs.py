@@ -1,0 +1,153 @@
+"""Packs: the files of a folder as one archive, which its SHA-256 names.
+
+A pack is a plain ustar archive of regular files in the order of their names, without times, owners or compression. So
+the same files give the same digest on every host, and no pack grows when it is unpacked. It is read by a loop of our
+own: that of `tarfile` follows extended headers, and takes links.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import stat
+import tarfile
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
+from functools import cached_property
+from pathlib import Path, PurePosixPath
+from typing import NamedTuple
+
+from warrener.errors import Refused
+from warrener.files.git import ignored_in
+from warrener.files.regular import open_regular
+
+MOST_BYTES = 64 * 1024 * 1024
+MOST_FILES = 5_000
+PIECE_BYTES = 512 * 1024
+MOST_PIECES = MOST_BYTES // PIECE_BYTES
+IGNORE_FILE = ".warrenerignore"
+NOTE = ".warrener-code"
+"""The file that says which pack was unpacked in a folder."""
+
+_NEVER = (".git", ".hg", ".ssh", ".env", ".env.*", ".warrener", NOTE, "__pycache__", ".*_cache", "submit.key")
+_NO_CODE = ("pyvenv.cfg", "orders.key", "keys/orders.key")
+"""A folder with one of these is an environment, or has the keys or the state of a deployment."""
+_LEAVE_OUT = f"leave it out by a line in {IGNORE_FILE}"
+_BLOCK = tarfile.BLOCKSIZE
+_END = bytes(2 * _BLOCK)
+
+
+@dataclass(frozen=True)
+class Pack:
+    """A pack, and where it came from."""
+
+    content: bytes = field(repr=False)
+    source: str = ""
+
+    @cached_property
+    def digest(self) -> str:
+        return hashlib.sha256(self.content).hexdigest()
+
+    @property
+    def code(self) -> dict[str, str]:
+        """The field `code` of a workflow with this pack."""
+        return {"digest": self.digest} | ({"source": self.source} if self.source else {})
+
+
+class PackedFile(NamedTuple):
+    """A file of a pack."""
+
+    name: str
+    mode: int
+    content: memoryview
+
+
+def pack(folder: Path, source: str = "") -> Pack:
+    """Pack a folder without the files that git or its ignore file leave out; raises Refused."""
+    content, folder = bytearray(), Path(os.path.realpath(folder))
+    try:
+        for name in sorted(_names(folder)):
+            content += _entry(folder, name, MOST_BYTES - len(_END) - len(content) - _BLOCK)
+    except OSError as error:
+        raise Refused(f"{error.filename} cannot be packed: {error.strerror}") from error
+    if not content:
+        raise Refused(f"{source or folder} has no files to pack; name the folder with the code of the jobs")
+    return Pack(bytes(content + _END), source)
+
+
+def files_in(content: bytes) -> list[PackedFile]:
+    """Return the files of a pack, which may be a stranger's; raises Refused unless all of them are harmless."""
+    files, at = dict[str, PackedFile](), 0
+    while len(content) - at != len(_END) or content[at:] != _END:
+        try:
+            head = tarfile.TarInfo.frombuf(content[at : at + _BLOCK], "utf-8", "strict")
+        except (tarfile.HeaderError, ValueError):
+            raise Refused(f"the pack is damaged at byte {at:,}") from None
+        at += _BLOCK
+        if head.type != tarfile.REGTYPE or not 0 <= head.size <= len(content) - at:
+            raise Refused(f"the pack has {head.name!r}, which is no whole regular file")
+        if {"", ".", "..", NOTE} & {*head.name.split("/")} or head.name in files:
+            raise Refused(f"the pack has {head.name!r}, which is no path of its own below a folder")
+        if len(files) == MOST_FILES:
+            raise Refused(f"the pack has more than {MOST_FILES:,} files")
+        files[head.name] = PackedFile(head.name, _mode(head.mode), memoryview(content)[at : at + head.size])
+        at += head.size + -head.size % _BLOCK
+    _check_folders(files)
+    return [*files.values()]
+
+
+def _check_folders(names: Collection[str]) -> None:
+    folders = set[str]()
+    for name in names:
+        folders.update(name[:n] for n, letter in enumerate(name) if letter == "/")
+        if len(folders) > MOST_FILES:
+            raise Refused(f"the pack has more than {MOST_FILES:,} folders")
+    if both := folders.intersection(names):
+        raise Refused(f"the pack has {min(both)!r} as a file and as a folder")
+
+
+def _names(folder: Path) -> Iterator[str]:
+    ignore = folder / IGNORE_FILE
+    lines = ignore.read_text(errors="replace").splitlines() if ignore.is_file() else []
+    patterns = [*_NEVER, *(line.strip().rstrip("/") for line in lines if not line.startswith("#"))]
+    ignored, left, files = ignored_in(folder), [folder], 0
+    while left:
+        for path in left.pop().iterdir():
+            name = str(path.relative_to(folder))
+            if name in ignored or _fits(name, patterns) or any((path / one).exists() for one in _NO_CODE):
+                continue
+            if path.is_dir() and not path.is_symlink():
+                left.append(path)
+            elif (files := files + 1) > MOST_FILES:
+                raise Refused(f"a pack has {MOST_FILES:,} files at most, and {name} is one more; {_LEAVE_OUT}")
+            else:
+                yield name
+
+
+def _fits(name: str, patterns: Sequence[str]) -> bool:
+    last = PurePosixPath(name).name
+    return any(fnmatchcase(name if "/" in one else last, one.removeprefix("/")) for one in patterns)
+
+
+def _entry(folder: Path, name: str, room_bytes: int) -> bytes:
+    """Return a file as the archive has it. A link to a file of the same folder becomes a copy."""
+    real = Path(os.path.realpath(folder / name))
+    if not real.is_relative_to(folder) or not real.is_file() or ".git" in real.relative_to(folder).parts:
+        raise Refused(f"{name} is neither a file nor a link to a file of the folder; {_LEAVE_OUT}")
+    with open_regular(real) as file:
+        about = os.fstat(file.fileno())
+        if about.st_size > room_bytes:
+            raise Refused(f"with {name}, the pack has more than {MOST_BYTES >> 20} MiB; stage data, and {_LEAVE_OUT}")
+        content = file.read(about.st_size)
+    head = tarfile.TarInfo(name)
+    head.size, head.mode = len(content), _mode(about.st_mode)
+    try:
+        return head.tobuf(tarfile.USTAR_FORMAT, "utf-8", "strict") + content + bytes(-len(content) % _BLOCK)
+    except ValueError:
+        says = "a name is UTF-8 of 100 bytes at most, behind 155 for its folders"
+        raise Refused(f"{name!r} cannot be packed: {says}; rename it, or {_LEAVE_OUT}") from None
+
+
+def _mode(mode: int) -> int:
+    return 0o755 if mode & stat.S_IXUSR else 0o644
