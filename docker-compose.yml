@@ -67,6 +67,7 @@ x-site: &site
   <<: [*settings, *agent]
   WARRENER_SITE: meadow
   WARRENER_SITE_ROOT: /site
+  WARRENER_GATEWAY: http://gateway:8080 # for the code of jobs
   WARRENER_SLOTS: ${STACK_SLOTS:-4}
   WARRENER_HONOUR_LOAD: ${STACK_HONOUR_LOAD:-true}
   UV_CACHE_DIR: /site/.cache/uv

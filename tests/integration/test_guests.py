@@ -14,10 +14,12 @@ from typing import Any
 import pytest
 
 from jobs import Worker
+from sampling import some
 from ssh_servers import shared_sshd
 from trials.servers.proxy import Proxy
 from waiting import until
 from warrener.errors import Cause, Unavailable
+from warrener.files.packs import pack
 from warrener.messages.orders import RunSite
 from warrener.performer import Assignment
 from warrener.settings import Settings
@@ -258,3 +260,19 @@ async def test_a_site_without_its_disk_is_out_of_reach_though_its_host_answers(s
 async def test_a_site_that_claims_more_of_an_output_than_there_is_fails_the_job(sites: TwoSites) -> None:
     sites.then, west = lambda name, answer: {"out": 10**30} if name == "expect" else answer, await sites.west()
     assert (await west.failure(sites.guest(west, "touch out", outputs=["out"]))).cause is Cause.ERROR
+
+
+@pytest.mark.parametrize("behind_ssh", some([False, True], 1))
+async def test_a_guest_has_its_code_beside_its_inputs(sites: TwoSites, tmp_path: Path, behind_ssh: bool) -> None:
+    (tmp_path / "code/bin").mkdir(parents=True)
+    (tmp_path / "code/bin/go").touch(0o700)
+    (tmp_path / "code/bin/go").write_text("cp in out")
+    (sites.run / "in").write_text("words")
+    west = await sites.west(jobs_at=f"ssh://127.0.0.1:{sites.way.port}{tmp_path}/third" if behind_ssh else "")
+    packed = pack(tmp_path / "code")
+    west.site.packs.mkdir(parents=True)
+    (west.site.packs / packed.digest).write_bytes(packed.content)
+    await west.performer.perform(sites.guest(west, "bin/go", inputs=["in"], outputs=["out"], code=packed.digest))
+    assert (sites.run / "out").read_text() == "words"
+    if behind_ssh:
+        assert "name its `inputs`" in str(await west.failure(west.assignment(attempt=2, code=packed.digest)))

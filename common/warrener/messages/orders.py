@@ -35,6 +35,14 @@ class RunSite(Part):
     """The attempt is lost once that site was out of reach for so long; None: it waits."""
 
 
+class PackAddress(Part):
+    """The signed address of a job's code: `GET /packs/DIGEST/pieces/N?until_s=…&signature=…` at any gateway."""
+
+    pieces: int = Field(ge=1, le=1_000)
+    until_s: int = Field(ge=0, le=2**53)
+    signature: Token
+
+
 class Order(AttemptPart):
     """One task to do. `body` is the rendered section of its kind (see `warrener.workflows.definition`).
 
@@ -57,6 +65,8 @@ class Order(AttemptPart):
     """Whether the call runs in a process of its own, because workers died or fell silent with it."""
     progress: str = Field(default="", max_length=MOST_LINE)
     """How far the attempt before was, by its own words: a line as `warrener.rules.progress` reads it."""
+    code_at: PackAddress | None = None
+    """Set for a job with `code`, if the store has that pack."""
     run_site: RunSite | None = None
     """No scheduler writes it: the worker keeps that of the grant here."""
     gpus: list[Word] | None = Field(default=None, max_length=1_000)

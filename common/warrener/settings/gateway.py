@@ -13,7 +13,7 @@ class GatewaySettings(CommonSettings):
     listen: str = ""
     """Where the gateway listens: `unix:/path` (default `<state>/gateway.sock`) or `http://host:port`."""
     gateway: str = ""
-    """Where clients find the gateway; default: where it listens."""
+    """Where clients find the gateway, and workers of jobs fetch code; default: where it listens."""
     token: str = ""
     """The bearer token of the gateway, 32 characters or more; TCP is refused without one.
 

@@ -26,6 +26,7 @@ from warrener.files.trees import (
     brought,
     copied,
     described,
+    found,
     inputs,
     make,
     set_mode,
@@ -39,8 +40,10 @@ from warrener.transfer import Source
 from warrener.transfers.arrival import receive
 from warrener.transfers.file import in_run
 from warrener.transfers.paths import open_source
+from warrener.workflows.sections import JobSection
 
 from .guests.files import Guests
+from .job_code import JobCode
 from .progress import Tell, Travel
 
 _ROUNDS = 4
@@ -52,8 +55,11 @@ _ROOM_S = 60.0
 class Carried:
     """The files of jobs on a target. `there` has the folders at the place of the jobs, if that is not this site."""
 
-    def __init__(self, target: Target, site: Site, there: Site | None = None, guests: Guests | None = None) -> None:
+    def __init__(
+        self, target: Target, site: Site, there: Site | None = None, guests: Guests | None = None, gateway: str = ""
+    ) -> None:
         self._site, self.there = site, there
+        self._code = JobCode(site.packs, gateway)
         self._guests = guests or Guests(site, "", {}, 0)
         self._elsewhere = target if isinstance(target, Elsewhere) else None
         self._digests: dict[Stamp, str] = {}
@@ -64,16 +70,31 @@ class Carried:
         """Return the folder where the job of an attempt works, if it names its files."""
         return OwnFolder((self.there or self._site).work, ref).files
 
-    async def bring(self, order: Order, names: Sequence[str], tell: Tell = lambda _: None) -> None:
-        """Make that folder, with the inputs; raises TaskFailed if one is missing. Elsewhere, it waits for room."""
+    async def bring_code(self, order: Order, section: JobSection, tell: Tell) -> None:
+        """Let the code of a job that names no files be in its run's folder; raises TaskFailed."""
+        if section.code is None:
+            return
+        if self.there is not None:
+            says = "code travels to a host behind SSH with the files of a job; name its `inputs` or `outputs`"
+            raise TaskFailed(Cause.REFUSED, says)
+        await self._code.bring(section.code, order.code_at, tell, self._site.run_folder(order.run, order.project))
+
+    async def bring(
+        self, order: Order, names: Sequence[str], tell: Tell = lambda _: None, code: str | None = None
+    ) -> None:
+        """Make that folder, with inputs and code; raises TaskFailed for a missing one. Elsewhere, it waits for room."""
         own, run = OwnFolder(self._site.work, order.ref), self._run_of(order)
         with _told("its inputs cannot be brought"):
             await in_thread(own.begin, run)
+            into = own.files if order.run_site is not None and self._elsewhere is None else run
+            packed = {*await self._code.bring(code, order.code_at, tell, into)} if code else set()
             if order.run_site is not None:
-                await self._guests.bring(order, names, own.files if self._elsewhere is None else run, tell)
+                await self._guests.bring(order, [name for name in names if name not in packed], into, tell)
                 if self._elsewhere is None:
                     return
             files = await in_thread(inputs, run, names)
+            if more := packed - {file.name for file in files}:
+                files = [*files, *(await in_thread(found, run, more)).values()]
             if self._elsewhere is not None:
                 files = [await in_thread(described, run, file, self._digests) for file in files]
                 await self._send_when_they_fit(self._elsewhere, order, files, tell)

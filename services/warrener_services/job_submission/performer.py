@@ -106,8 +106,10 @@ class JobPerformer:
         job = await self._prepare(assignment)
         section = assignment.section(JobSection)
         if section.names_files and assignment.ref not in self._started:
-            await self._carried.bring(assignment.order, section.inputs, partial(tell_wait, assignment))
+            await self._carried.bring(assignment.order, section.inputs, partial(tell_wait, assignment), section.code)
             crash_point("worker.filled")
+        elif assignment.ref not in self._started:
+            await self._carried.bring_code(assignment.order, section, partial(tell_wait, assignment))
         redaction = self._redactions[assignment.ref] = Redaction(job.secrets.values()) if job.secrets else _NO_SECRETS
         del section  # thousands may wait at their target for days
         started = await self._start(assignment, job)

@@ -58,7 +58,8 @@ class JobsPlace(Closing):
 
     def carried(self, target: Target) -> Carried:
         """Return what brings the files of jobs here, and takes their outputs back."""
-        return Carried(target, site_of(self.settings), self.site if self.settings.jobs_at else None, self._guests)
+        there = self.site if self.settings.jobs_at else None
+        return Carried(target, site_of(self.settings), there, self._guests, self.settings.gateway_url)
 
     def _other_site(self, name: str, url: str) -> OtherSite:
         hosts = SshHosts(self.settings.ssh_folder, key=self.settings.ssh_key_file, user=urlsplit(url).username or "")

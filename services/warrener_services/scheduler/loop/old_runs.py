@@ -35,6 +35,7 @@ _REST_AT_LEAST_S = 0.05
 _FIRST_SHARD = 0
 _FOLDING_STEPS = 200
 _DEFINITIONS_EVERY_S = 3600.0
+_UNUSED_PACKS_FOR = timedelta(days=7)
 _POLICY = frozenset({"keep_runs", "old_runs", "keep_evidence", "keep_archive"})
 
 
@@ -93,6 +94,8 @@ class OldRuns:
         await self._store.transact(lambda tx: tx.past.forget(before, STEP_ROWS))
         if _FIRST_SHARD in epochs:
             await self._fold_fires(epochs[_FIRST_SHARD], now - FOLDED_AFTER)
+            while await _paced(self._store.transact(lambda tx: tx.packs.drop_unused(now - _UNUSED_PACKS_FOR))):
+                pass
         if self._keeping.runs is not None:
             for shard, epoch in epochs.items():
                 while number := await _paced(self._step(shard, epoch, now - self._keeping.runs)):

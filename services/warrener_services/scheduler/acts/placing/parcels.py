@@ -13,7 +13,7 @@ from warrener.ids import DEFAULT_PROJECT, new_token
 from warrener.kinds import Kind
 from warrener.lanes import Lane
 from warrener.messages.keys import HEADER
-from warrener.messages.orders import Orders
+from warrener.messages.orders import Orders, PackAddress
 from warrener.messages.topology import ORDERS
 from warrener.rules.credit import LONG, bundle_size
 from warrener.rules.ordering import TOP
@@ -28,6 +28,7 @@ from warrener_services.scheduler.tick.tick import Tick
 
 from .bodies import body_of, policy_for
 
+_FETCHED_WITHIN = timedelta(days=1)
 MAX_BUNDLE_BYTES = 512 * 1024
 """The largest sum of the sections of a bundle, as JSON in ASCII; a message may hold twice as much."""
 
@@ -128,7 +129,18 @@ def _order_json(tick: Tick, row: TaskRow, before: str | None, *, claim: bool) ->
     within = "" if row.project == DEFAULT_PROJECT else f',"project":"{row.project}"'
     progress = f',"progress":{json.dumps(before)}' if before else ""
     own = f'"run":"{row.run}","n":{row.n},"attempt":{row.attempt}{token}{isolated}{within}{progress}'
+    if claim and row.kind == Kind.JOB and '"code":' in section:
+        own += _code_at(tick, json.loads(section).get("code"))
     return f'{{{own},{same},"body":{section}}}'
+
+
+def _code_at(tick: Tick, digest: str | None) -> str:
+    """Write the field with the signed address of a job's pack."""
+    if digest is None or (pack := tick.tx.packs.whole(digest)) is None:
+        return ""
+    until_s = int((tick.now + tick.terms.order_timeout + _FETCHED_WITHIN).timestamp())
+    address = PackAddress(pieces=len(pack.pieces), until_s=until_s, signature=pack.signature(until_s))
+    return f',"code_at":{address.model_dump_json()}'
 
 
 @lru_cache(maxsize=4096)
