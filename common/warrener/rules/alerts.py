@@ -70,6 +70,12 @@ class AlertKind(StrEnum):
     GOSSIP_TROUBLE = "gossip-trouble"  # the Serf agent; over: it is back
     CLOCK_TROUBLE = "clock-trouble"  # the clock of a scheduler's host is wrong, or was; over: it is right
     TEST = "test"  # `warrener alerts test`
+    RUN_ENDED = "run-ended"  # a run with `notify` has succeeded, or was cancelled
+    RUN_FAILED = "run-failed"  # a run with `notify` has failed
+
+
+FOR_OWNERS = frozenset({AlertKind.RUN_ENDED, AlertKind.RUN_FAILED})
+"""The kinds for the owner of a run: a route takes them only by name. They are over at once."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +115,8 @@ RULES: Mapping[str, Rule] = MappingProxyType(
         AlertKind.GOSSIP_TROUBLE: Rule(_C, "trouble with gossip", "troubles with gossip", "over"),
         AlertKind.CLOCK_TROUBLE: Rule(_W, "wrong clock", "wrong clocks", "right again"),
         AlertKind.TEST: Rule(_I, "test", "tests", "over"),
+        AlertKind.RUN_ENDED: Rule(_I, "run ended", "runs ended", "over"),
+        AlertKind.RUN_FAILED: Rule(_E, "run failed", "runs failed", "over"),
     }
 )
 

@@ -29,7 +29,7 @@ from warrener.ids import new_token
 from warrener.messages.events import AlertNote
 from warrener.messages.topology import ALERTS
 from warrener.messages.wire import decode
-from warrener.rules.alerts import Alert, AlertKind
+from warrener.rules.alerts import FOR_OWNERS, Alert, AlertKind
 from warrener.rules.fleet.membership import Notice
 from warrener.runtime.crash import crash_point
 from warrener.runtime.listening import listen
@@ -43,7 +43,7 @@ from .folds import fold, fold_of, sort_out
 from .member_alerts import MemberAlerts
 from .patient_store import PatientStore
 from .postman import Postman
-from .routes import Routes
+from .routes import Routes, owners_addresses
 from .storeless import DirectLetters
 
 log = structlog.get_logger(__name__)
@@ -199,6 +199,8 @@ class AlertDesk:
         note = decode(delivery.kind, delivery.body, AlertNote)
         if note.alert_kind == AlertKind.TEST:  # a test would go to every address at once, at any hour
             raise InvalidMessage("a test came by message; use warrener alerts test")
+        if note.alert_kind in FOR_OWNERS:
+            raise InvalidMessage("the end of a run came by message; only schedulers tell owners of it")
         at = min(note.at, self._clock.now())  # an end in the future would silence all alerts before it
         return note.alert(), at, delivery.message_id.replace("\0", "") or new_token(self._rng)
 
@@ -251,7 +253,7 @@ class AlertDesk:
         rows, now = tx.alerts.unsorted(_SORTED_AT_ONCE, only), self._clock.now()
         done, news = sort_out(rows, tx.alerts.latest({row.episode for row in rows}))
         tx.alerts.settle(done, now)
-        ways = self._routes.ways
+        ways = self._routes.with_owners(owners_addresses(tx, [one.row.alert for one in news]))
         folds = {(way.destination, fold_of(one.row.alert, way)) for one in news for way in ways(one.row.alert)}
         letters = fold(news, ways, tx.letters.latest(folds), now, lambda: new_token(self._rng))
         tx.letters.add(letter for letter in letters if not letter.id)

@@ -18,7 +18,7 @@ from datetime import datetime, timedelta
 
 from pydantic import TypeAdapter
 
-from warrener.rules.alerts import Alert, AlertKind, Severity
+from warrener.rules.alerts import FOR_OWNERS, Alert, AlertKind, Severity
 from warrener.store.alerts import AlertRow, Letter, Sorted
 from warrener.values.json_text import compact
 
@@ -48,6 +48,7 @@ class LetterContent:
     raised: list[int] = field(default_factory=list)
     over: list[int] = field(default_factory=list)
     counts: dict[str, list[int]] = field(default_factory=dict)  # by kind: how many began, how many ended
+    code: str = ""  # instead of alerts: it confirms the address of an owner
 
     def add(self, news: News) -> None:
         """Add one more episode."""
@@ -90,6 +91,10 @@ def sort_out(rows: Sequence[AlertRow], latest: Mapping[str, AlertRow]) -> tuple[
                 ended = replace(last, over_at=row.at, over_text=row.alert.text)
                 known[row.episode] = ended
                 news.append(News(ended, over=True))
+        elif row.alert.kind in FOR_OWNERS:  # each is news: a retried run ends again
+            done.kept.append(row.id)
+            done.over.append((row.id, row.at, "It was for the owner of the run."))
+            news.append(News(row, over=False))
         elif last is not None and (running or (last.over_at is not None and row.at < last.over_at)):
             # Told already; or seen late, when the episode was over.
             done.dropped.append(row.id)

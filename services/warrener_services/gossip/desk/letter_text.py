@@ -15,8 +15,8 @@ from email.utils import format_datetime
 from html import escape
 from typing import Any
 
-from warrener.rules.alerts import MAX_EXCERPT_BYTES, Severity, one_line, rule_of, shortened
-from warrener.store.alerts import AlertRow, Letter
+from warrener.rules.alerts import FOR_OWNERS, MAX_EXCERPT_BYTES, Severity, one_line, rule_of, shortened
+from warrener.store.alerts import CODE_FOLD, AlertRow, Letter
 
 from .folds import LetterContent
 
@@ -28,6 +28,14 @@ _COLOURS = {
     Severity.INFO: "#1d4ed8",
 }
 _OVER = "#15803d"
+_CONFIRM = """\
+An admin wants mails about the runs of {owner} to go to this address.
+To agree, type this within a day:
+
+  warrener notify confirm {code}
+
+Otherwise ignore this mail.
+"""
 _POLICY = SMTP.clone(max_line_length=76)
 
 
@@ -65,11 +73,13 @@ def named(content: LetterContent) -> list[int]:
 
 def headline(told: ToldLetter) -> str:
     """Say in one line what a letter is about."""
+    if told.content.code:
+        return "Confirm your address"
     row = told.alone
     if row is None:
         return ", ".join(_counts(told.content)) or "nothing"
     rule = rule_of(row.alert.kind)
-    state = f" ({rule.over})" if row.over_at else ""
+    state = f" ({rule.over})" if _is_over(row) else ""
     site = f", site {row.alert.site}" if row.alert.site else ""
     return f"{rule.one[0].upper()}{rule.one[1:]}: {row.alert.subject}{state}{site}"
 
@@ -84,6 +94,11 @@ def _counts(content: LetterContent) -> Iterator[str]:
             yield f"{ended:,} {rule.over} ({rule.one if ended == 1 else rule.many})"
 
 
+def _is_over(row: AlertRow) -> bool:
+    """Tell whether an alert is shown as recovered; the end of a run has no recovery."""
+    return row.over_at is not None and row.alert.kind not in FOR_OWNERS
+
+
 def _moment(at: datetime) -> str:
     return f"{at.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"
 
@@ -92,7 +107,7 @@ def _facts(row: AlertRow) -> list[tuple[str, str]]:
     alert = row.alert
     facts = [
         ("Since", _moment(row.at)),
-        ("Over since", f"{_moment(row.over_at)}: {row.over_text}" if row.over_at else ""),
+        ("Over since", f"{_moment(row.over_at)}: {row.over_text}" if row.over_at and _is_over(row) else ""),
         ("Site", alert.site),
         ("Owner", alert.owner),
         ("Raised again", f"{row.repeats} times" if row.repeats else ""),
@@ -109,7 +124,7 @@ def _facts(row: AlertRow) -> list[tuple[str, str]]:
 
 def _label(row: AlertRow) -> str:
     rule = rule_of(row.alert.kind)
-    return f"{'OVER' if row.over_at else str(row.alert.severity).upper()}  {rule.one}: {row.alert.subject}"
+    return f"{'OVER' if _is_over(row) else str(row.alert.severity).upper()}  {rule.one}: {row.alert.subject}"
 
 
 def _rest(told: ToldLetter) -> str:
@@ -187,7 +202,7 @@ def _alert(told: ToldLetter, row: AlertRow) -> str:
     facts = "".join(_FACT.format(name=name, value=_value(name, value)) for name, value in _facts(row))
     excerpt = _excerpt(told, row)
     return _ALERT.format(
-        colour=_OVER if row.over_at else _COLOURS[row.alert.urgency],
+        colour=_OVER if _is_over(row) else _COLOURS[row.alert.urgency],
         state=state,
         title=escape(title),
         text=escape(row.alert.text),
@@ -216,6 +231,9 @@ def mail(told: ToldLetter, *, sender: str, recipient: str) -> EmailMessage:
     message["X-Warrener-Severity"] = str(told.severity)
     if told.severity is Severity.CRITICAL:
         message["Importance"] = "high"
+    if told.content.code:
+        message.set_content(_CONFIRM.format(owner=told.letter.fold.removeprefix(CODE_FOLD), code=told.content.code))
+        return message
     message.set_content(text(told), cte="quoted-printable")
     message.add_alternative(html(told), subtype="html", cte="quoted-printable")
     message.set_boundary(f"=_{told.letter.token}")  # random otherwise, and a repetition should be the same

@@ -23,8 +23,7 @@ from warrener.errors import InvalidSettings
 from warrener.rules.alerts import one_line, redacted
 from warrener.settings.alerts import AlertSettings
 from warrener.settings.files import is_open_to_others
-
-from .routes import address
+from warrener.values.mail_addresses import address
 
 _STEP_TIMEOUT_S = 15.0
 _IN_ALL_S = 45.0

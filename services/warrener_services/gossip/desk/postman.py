@@ -12,7 +12,7 @@ from warrener.clock import Clock
 from warrener.rules.alerts import AlertKind
 from warrener.runtime.crash import crash_point, register
 from warrener.store import Transaction
-from warrener.store.alerts import Letter
+from warrener.store.alerts import CODE_FOLD, Letter
 
 from .channels import Channels, again_after
 from .folds import LetterContent
@@ -142,7 +142,7 @@ class Postman:
         letter = told.letter
         if result.verdict == "sent" or letter.fold.startswith(f"{AlertKind.TEST}:"):
             tx.letters.end(letter, now, _outcome(result))
-        elif result.verdict == "refused" and now - letter.due_at >= _REFUSED_FOR:
+        elif (result.verdict == "refused" or letter.fold.startswith(CODE_FOLD)) and now - letter.due_at >= _REFUSED_FOR:
             tx.letters.end(letter, now, f"given up: {result.outcome}")
         else:
             again_at = self._loud_at(told, now + _pause(result, letter.tries))

@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 import hashlib
-import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from email.errors import MessageError
-from email.headerregistry import Address
 from pathlib import Path
 from typing import Annotated, Any
 from urllib.parse import urlsplit
@@ -17,27 +14,20 @@ from urllib.parse import urlsplit
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationError, field_validator, model_validator
 
 from warrener.errors import InvalidSettings, InvalidWorkflow
-from warrener.rules.alerts import Alert, AlertKind, Severity
+from warrener.ids import RunId
+from warrener.rules.alerts import FOR_OWNERS, Alert, AlertKind, Severity
 from warrener.rules.retries import PositiveDuration
 from warrener.settings.alerts import AlertSettings
 from warrener.settings.live import live
+from warrener.store import Transaction
+from warrener.values.mail_addresses import address
 from warrener.values.problems import findings, join
 from warrener.workflows.reading.yaml import read_yaml
 
 from .quiet import QuietHours, quiet_until
 
-_ADDRESS = re.compile(r"[A-Za-z0-9.!#$%&'*+/=?^_`{|}~-]{1,64}@[A-Za-z0-9](?:[A-Za-z0-9.-]{0,252}[A-Za-z0-9])?")
+_LATE = (AlertKind.DEADLINE_MISSED, AlertKind.DEADLINE_FORESEEN)
 _LOOPBACK = ("127.0.0.1", "::1", "localhost")
-
-
-def address(text: str) -> str:
-    """Return an address of mail; raises ValueError."""
-    try:
-        if _ADDRESS.fullmatch(text):
-            return Address(addr_spec=text).addr_spec
-    except (MessageError, IndexError, ValueError):  # any error of the library that writes mails
-        pass
-    raise ValueError(f"{text[:80]!r} is no address of mail; write one as ada@example.org")
 
 
 def webhook(url: str) -> str:
@@ -102,7 +92,7 @@ class Route(BaseModel):
         """Tell whether this route takes an alert."""
         return (
             alert.urgency.rank <= self.severity.rank
-            and (not self.kind or alert.kind in self.kind)
+            and (alert.kind in self.kind if self.kind else alert.kind not in FOR_OWNERS)
             and (not self.site or alert.site in self.site)
             and (not self.owner or alert.owner in self.owner)
         )
@@ -163,7 +153,7 @@ class Routes:
         if alert.kind == AlertKind.TEST:
             return [AlertWay(destination, self.window()) for destination in self.destinations]
         taking = [route for route in self.routes if route.takes(alert)]
-        if not taking and self.otherwise is not None:
+        if not taking and self.otherwise is not None and alert.kind not in FOR_OWNERS:
             taking = [self.otherwise]
         ways: dict[str, AlertWay] = {}
         for route in taking:
@@ -172,6 +162,17 @@ class Routes:
                 way = AlertWay(destination, route.window or self.window(), (quiet,))
                 ways[destination] = ways[destination].beside(way) if destination in ways else way
         return list(ways.values())
+
+    def with_owners(self, addresses: Mapping[Alert, str]) -> Callable[[Alert], list[AlertWay]]:
+        """Return `ways` with one more for some alerts, to the address of their owner."""
+
+        def ways(alert: Alert) -> list[AlertWay]:
+            found = self.ways(alert)
+            if alert not in addresses or any(way.destination == f"mail:{addresses[alert]}" for way in found):
+                return found
+            return [*found, AlertWay(f"mail:{addresses[alert]}", self.window())]
+
+        return ways
 
     def loud_at(self, alert: Alert, destination: str, moment: datetime) -> datetime:
         """Return when a destination may get an alert: at a moment, or at the end of the quiet hours."""
@@ -193,6 +194,16 @@ class Routes:
         yield from self.routes
         if self.otherwise is not None:
             yield self.otherwise
+
+
+def owners_addresses(tx: Transaction, alerts: Sequence[Alert]) -> dict[Alert, str]:
+    """Return the confirmed address for each alert that the owner of its run has asked for by `notify`."""
+    owners = {alert: alert.owner for alert in alerts if alert.kind in FOR_OWNERS}
+    late = {alert: RunId(alert.subject.partition("/")[0]) for alert in alerts if alert.kind in _LATE}
+    asking = {run.id: run.owner for run in tx.runs.load({*late.values()}).values() if "late" in (run.notify or "")}
+    owners |= {alert: asking[run] for alert, run in late.items() if run in asking}
+    confirmed = {one.owner: one.address for one in tx.mailboxes.of({*owners.values()}).values() if one.address}
+    return {alert: confirmed[owner] for alert, owner in owners.items() if owner in confirmed}
 
 
 def read_routes(settings: AlertSettings) -> Routes:

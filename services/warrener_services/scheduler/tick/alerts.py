@@ -11,7 +11,7 @@ from shlex import quote
 from warrener.errors import Cause
 from warrener.ids import RunId
 from warrener.rules.alerts import Alert, AlertKind
-from warrener.runs import site_name
+from warrener.runs import RunState, site_name
 from warrener.states import State
 from warrener.store.evidence import ParkedMessage
 from warrener.store.runs import RunRow
@@ -119,6 +119,18 @@ def _late(row: TaskRow, run: RunRow) -> list[Alert]:
             return [over]
         case _:
             return [missed]
+
+
+def run_ended(run: RunRow, occasions: str) -> list[Alert]:
+    """Return the alert for the owner of a run that has just ended, if one of these occasions asks for it."""
+    failed = run.state == RunState.FAILED
+    if "ended" not in occasions and not (failed and "failed" in occasions):
+        return []
+    how = "was cancelled" if run.state == RunState.CANCELLED else f"has {run.state}"
+    tasks = f"; {run.failed:,} of {run.tasks:,} tasks failed" if run.failed else ""
+    kind = AlertKind.RUN_FAILED if failed else AlertKind.RUN_ENDED
+    subject, text = f"{run.workflow} {run.id}", f"Run {run.id} of {run.workflow} {how}{tasks}."
+    return [Alert(kind, subject, text, owner=run.owner, project=run.project, look=f"warrener status {run.id}")]
 
 
 def run_refused(run: RunRow, reason: str) -> Alert:

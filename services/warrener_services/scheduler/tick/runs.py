@@ -9,7 +9,7 @@ from datetime import datetime, timedelta
 from warrener.ids import RunId, RunKey
 from warrener.runs import COUNTS_AS_CANCELLED, COUNTS_AS_FAILED, FINAL, HALTED, RunMove, RunState, ending, move_run
 from warrener.states import State
-from warrener.store import Transaction
+from warrener.store import Changes, Transaction
 from warrener.store.intents import Intent
 from warrener.store.runs import DefinitionRow, RunRow
 from warrener.store.tasks import TaskRow
@@ -19,6 +19,7 @@ from warrener.workflows.submission import definition_row
 from warrener_services.scheduler.book.book import DEFINED_FOR, MAX_DEFINED, Book
 from warrener_services.scheduler.book.growths import Growth
 
+from .alerts import run_ended
 from .outgoing import Outgoing
 
 _ANEW = (RunMove.REOPEN, RunMove.REPLAN)
@@ -29,8 +30,8 @@ _TOLD = FINAL | {RunState.RUNNING}
 class TickRuns:
     """Runs by their ids, each as this tick leaves it."""
 
-    def __init__(self, book: Book, tx: Transaction, now: datetime, out: Outgoing) -> None:
-        self._book, self._tx, self._now, self._out = book, tx, now, out
+    def __init__(self, book: Book, tx: Transaction, now: datetime, out: Outgoing, changes: Changes) -> None:
+        self._book, self._tx, self._now, self._out, self._changes = book, tx, now, out, changes
         self.new: dict[RunId, RunRow] = {}
         self.changed: dict[RunId, RunRow] = {}
         self.definitions: dict[str, DefinitionRow] = {}
@@ -154,6 +155,8 @@ class TickRuns:
             self._book.bookmarks.forget(run.id)
             self._book.anchors.pop(run.id, None)
             self.ended.append(run)
+            if run.notify is not None:
+                self._changes.alerts.extend((alert, self._now) for alert in run_ended(run, run.notify))
             if run.parent is not None:
                 self.ended_children.append(run)
         if run.state in _TOLD:

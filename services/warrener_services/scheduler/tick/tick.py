@@ -58,9 +58,9 @@ class Tick:
     def __init__(self, book: Book, terms: Terms, tx: Transaction, now: datetime) -> None:
         self.book, self.terms, self.tx, self.now = book, terms, tx, now
         self.out = Outgoing(terms, now, book.fleet.number_of)
-        self.runs = TickRuns(book, tx, now, self.out)
         self.changes = Changes()
         """The changes that this tick leaves in the store; `close` completes them."""
+        self.runs = TickRuns(book, tx, now, self.out, self.changes)
         self.finished: list[TaskRow] = []
         self.ended: dict[TaskRef, TaskRow] = {}  # the same by their names
         self.followed = 0  # how many of them were carried on to their successors

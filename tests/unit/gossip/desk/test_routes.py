@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from warrener.errors import InvalidSettings
-from warrener.rules.alerts import RULES, Alert, AlertKind, Severity
+from warrener.rules.alerts import FOR_OWNERS, RULES, Alert, AlertKind, Severity
 from warrener.settings import Settings
 from warrener.settings.live import configure
 from warrener_services.gossip.desk.quiet import QuietHours, quiet_until
@@ -123,7 +123,7 @@ def test_every_alert_goes_somewhere_and_nowhere_twice(routes: list, kind: AlertK
 
     ways = told(given, kind, site=site)
 
-    assert ways
+    assert bool(ways) != (kind in FOR_OWNERS)
     assert len(ways) == len(set(ways))
 
 
@@ -228,7 +228,7 @@ PAGE = (Path(__file__).parents[4] / "docs/alerts.md").read_text()
 
 
 def test_the_routes_of_the_docs_can_be_read(tmp_path: Path) -> None:
-    (example,) = re.findall(r"```yaml\n(.*?)```", PAGE, re.DOTALL)
+    (example,) = re.findall(r"```yaml\n(routes:.*?)```", PAGE, re.DOTALL)
     assert len(read(tmp_path, example).routes) == 3
 
 
