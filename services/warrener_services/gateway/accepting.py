@@ -15,6 +15,7 @@ from warrener.lanes import lane_in
 from warrener.rules.limits import unfit
 from warrener.store import Transaction
 from warrener.store.limits import bounds_in
+from warrener.store.runs import DefinitionRow
 from warrener.workflows.matching import MatchBudget, none_matches, planned_candidate
 from warrener.workflows.scheduling_file.door import rejection
 from warrener.workflows.templates.cost import READ_AT_ONCE_S, reading_s
@@ -45,6 +46,10 @@ async def admit(gateway: Gateway, found: Checked) -> Submitted:
     """Accept the runs of a submission that passed its check; raises InvalidWorkflow, Conflict, Overloaded."""
     misfits, warnings = await misfits_of(gateway, found), unmatched(gateway, found)
     misfits += warnings if found.strict else ()
+    if found.definition.pack is not None:
+        misfits += await gateway.read(lambda tx: missing_code(tx, found.definition))
+    if found.rows[0].notify is not None:
+        warnings += await gateway.read(lambda tx: untold(tx, found.rows[0].owner))
     most = (await gateway.files()).scheduling.quota(found.rows[0].owner).max_queued
     if misfits or most is not None or found.rows[0].when_full == "reject":
         await gateway.read(lambda tx: _let_in(tx, gateway, found, misfits, most))
@@ -67,6 +72,22 @@ async def misfits_of(gateway: Gateway, found: Checked) -> list[str]:
     """Return why the deployment takes no new runs of a submission: for its targets, classes or limits."""
     bounds = await gateway.read(lambda tx: bounds_in(tx.limits)) if found.limits else {}
     return [*found.misfits, *unfit(found.limits, bounds)]
+
+
+def missing_code(tx: Transaction, definition: DefinitionRow) -> list[str]:
+    """Return the problem of a definition whose pack the store lacks."""
+    if definition.pack is None or tx.packs.whole(definition.pack) is not None:
+        return []
+    return [f"code: the gateway has no pack {definition.pack[:12]}; send it with --folder, or by Client.prepare"]
+
+
+def untold(tx: Transaction, owner: str) -> list[str]:
+    """Return the warning for a workflow with `notify` whose owner would get no mail."""
+    if any(mailbox.address for mailbox in tx.mailboxes.of([owner]).values()):
+        return []
+    return [
+        f"notify: {owner} has no confirmed address yet; an admin runs `warrener notify set ADDRESS --owner {owner}`"
+    ]
 
 
 def unmatched(gateway: Gateway, found: Checked) -> list[str]:

@@ -31,12 +31,12 @@ from .door.tokens import Tokens
 from .door.unreadable import UnreadableRequest, unreadable
 from .gateway import Gateway
 from .routes import (
-    alerts,
     configuration,
     deployment,
     drains,
     interventions,
     limits,
+    packs,
     parked,
     revisions,
     runs,
@@ -46,8 +46,9 @@ from .routes import (
     task_pages,
     tasks,
 )
-from .routes.alerts import AlertsAsked
 from .routes.given import caller_of
+from .routes.mail import alerts, mailboxes
+from .routes.mail.alerts import AlertsAsked
 from .routes.runs import RunsAsked
 from .routes.task_pages import TasksAsked
 
@@ -58,7 +59,7 @@ Submit workflows, look at their runs, and steer them.
 
 Accepted means committed: the answer 202 comes after the transaction, and repeating a submission with the same owner
 and key gives the same run. An answer 429 means that nothing was done: repeat it after `Retry-After`. On TCP
-every request carries `Authorization: Bearer <token>`; only `GET /health` does not.
+every request carries `Authorization: Bearer <token>`; only `GET /health` and signed addresses do not.
 
 An intervention, and the retry of one run, is answered once the run's scheduler has carried it out: 202, or 409 with
 the reason for a refusal. After five seconds, and at once without a scheduler, the answer is 202 with `pending`: the
@@ -121,15 +122,17 @@ def make_app(gateway: Gateway, *, tokens: Tokens, refusals: Refusals) -> App:
     app.state.gateway = gateway
     parts = (
         runs, interventions, revisions, task_pages, tasks, parked, alerts, deployment, drains, limits, configuration,
-        scheduling, targets, schedules,
+        scheduling, targets, schedules, packs, mailboxes,
     )  # fmt: skip
     for part in parts:
         app.include_router(part.router, dependencies=[Depends(caller_of)])
+    app.include_router(packs.open_router)
     app.add_exception_handler(WarrenerError, _refused)
     app.add_exception_handler(RequestValidationError, _unreadable)
     app.add_exception_handler(HTTPException, _no_route)
     app.add_exception_handler(Exception, _broken)
-    return Guard(_Submissions(cast("App", app), gateway), tokens=tokens, refusals=refusals)
+    open_routes = packs.open_router.routes
+    return Guard(_Submissions(cast("App", app), gateway), tokens=tokens, refusals=refusals, open_routes=open_routes)
 
 
 class _Submissions:

@@ -70,6 +70,8 @@ class Gateway:
     """How long the state of the store counts: a second while it is there, a tenth of one while it is away."""
     broker_trouble: Lately[str] = field(default_factory=lambda: Lately(lambda _trouble: 1.0))
     """The state of the parts is shared, because any client may ask for the gateway's health, at any rate."""
+    checking_a_pack: asyncio.Lock = field(default_factory=asyncio.Lock)
+    """Packs are checked one at a time, because each is in memory for that."""
     _targets: Lately[Holding] = field(default_factory=lambda: Lately(lambda _holding: 1.0))
     _known_targets: Holding = NO_FILE
     open_runs: OpenRuns = field(default_factory=OpenRuns)

@@ -1,6 +1,7 @@
 """The guard before every route: the token, the room that there is, the limit of a body, headers that browsers heed.
 
-The guard denies by default. Exactly `GET /health` is exempt; a prefix or an ending would exempt other routes too.
+The guard denies by default. Exactly `GET /health` and the open routes are exempt, which check a proof of their own. A
+prefix or an ending would exempt other routes too.
 """
 
 from __future__ import annotations
@@ -8,9 +9,11 @@ from __future__ import annotations
 import asyncio
 import json
 import math
-from collections.abc import Awaitable, Callable, MutableMapping
+from collections.abc import Awaitable, Callable, MutableMapping, Sequence
 from contextlib import ExitStack
 from typing import Any
+
+from starlette.routing import BaseRoute, Match
 
 from warrener.errors import Overloaded
 
@@ -57,15 +60,24 @@ class _Refusal(Exception):
 class Guard:
     """Admits requests that carry the token. Without a token, the permissions of the socket decide."""
 
-    def __init__(self, app: App, *, tokens: Tokens, refusals: Refusals, room: Room | None = None) -> None:
+    def __init__(
+        self,
+        app: App,
+        *,
+        tokens: Tokens,
+        refusals: Refusals,
+        room: Room | None = None,
+        open_routes: Sequence[BaseRoute] = (),
+    ) -> None:
         self._app, self._tokens, self._refusals = app, tokens, refusals
         self._room = room or Room()
+        self._open_routes = open_routes
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
             return
         answer = _with_headers(send)
-        if not ((scope["path"] == "/health" and scope["method"] == "GET") or self._tokens.let_in(scope)):
+        if not (self._tokens.let_in(scope) or self._is_open(scope)):
             self._refusals.tell("a request without a valid token", _client(scope))
             await _refuse(answer, 401, _NO_TOKEN, (b"www-authenticate", b"Bearer"), _CLOSE)
             return
@@ -80,6 +92,11 @@ class Guard:
             self._refusals.tell("more than the gateway takes at a time", _client(scope))
             retry_after = str(math.ceil(error.retry_after_s)).encode()
             await _refuse(answer, 429, str(error), (b"retry-after", retry_after))
+
+    def _is_open(self, scope: Scope) -> bool:
+        if scope["path"] == "/health" and scope["method"] == "GET":
+            return True
+        return any(route.matches(scope)[0] is Match.FULL for route in self._open_routes)
 
     async def _body(self, scope: Scope, receive: Receive, held: ExitStack) -> bytes:
         """Read a whole body, chunked or not, while there is room for it."""

@@ -23,7 +23,7 @@ from warrener.workflows.fields.policy import is_said
 from warrener.workflows.mending.rescue import digests, done_in
 from warrener.workflows.mending.revision import with_added_of, with_fields, with_more
 from warrener.workflows.submission import facts_of
-from warrener_services.gateway.accepting import checked, misfits_of
+from warrener_services.gateway.accepting import checked, misfits_of, missing_code
 from warrener_services.gateway.callers import Caller
 from warrener_services.gateway.gateway import Gateway
 from warrener_services.gateway.intending import intend
@@ -120,6 +120,8 @@ async def _revise(  # noqa: PLR0917 - who asks, for what, and how
         now = _revised_by_all(tx, find_run(tx, found.id))
         if (now.digest, now.params) != (found.digest, found.params):
             raise Conflict(f"somebody else has changed run {found.id} at the same moment; ask again")
+        if problems := missing_code(tx, row):
+            raise InvalidWorkflow(problems)
         tx.write(Changes(definitions=[row]))
         return find_run(tx, found.id)
 
@@ -160,7 +162,8 @@ def _revised(text: str, change: ChangeAsked, more: Mapping[str, Json] | None) ->
         if change.workflow.get("workflow") != definition["workflow"]:
             says = f"workflow: this is another one; the run is one of {definition['workflow']}"
             raise InvalidWorkflow([says])
-        return with_added_of(change.workflow, definition)
+        kept = {name: definition[name] for name in ("code", "values_for") if name in definition}
+        return with_added_of(kept | change.workflow, definition)
     if more is not None:
         return with_more(definition, more)
     return definition if change.task is None else with_fields(definition, change.task, change.fields)

@@ -20,6 +20,7 @@ from warrener.workflows.submission import definition_row
 from warrener.workflows.targets_file.described import changes
 from warrener.workflows.templates.cost import READ_AT_ONCE_S, reading_s
 from warrener.workflows.time.reading import has_same_times, rule_text, schedule_of
+from warrener_services.gateway.accepting import missing_code, untold
 from warrener_services.gateway.callers import Caller
 from warrener_services.gateway.gateway import Gateway
 
@@ -48,11 +49,15 @@ async def deploy(gateway: Gateway, caller: Caller, project: str, asked: DeployAs
     if asked.after not in (None, version.version - 1):
         raise meanwhile
     warnings = await _tried(gateway, caller, version, definition)
+    if definition.definition.get("notify"):
+        warnings += await gateway.read(lambda tx: untold(tx, version.owner))
     lines = await gateway.read(lambda tx: _changes(tx, old, version, definition))
     row = replace(old or ScheduleRow(version, name, home_shard(name, gateway.known_shards()), now), deployed=version)
 
     def write(tx: Transaction) -> None:
-        tx.write(Changes(definitions=[definition_row(definition, now)]))
+        if problems := missing_code(tx, kept := definition_row(definition, now)):
+            raise InvalidWorkflow(problems)
+        tx.write(Changes(definitions=[kept]))
         tx.schedules.deploy(version, row.shard)
         stir(tx, row)
 

@@ -16,9 +16,8 @@ from warrener.rules.alerts import Alert, AlertKind, Severity
 from warrener.store import Changes, Transaction
 from warrener.store.alerts import AlertFilter, AlertRow, Letter
 from warrener.values.bounds import Storable
+from warrener_services.gateway.routes.given import TheGateway
 from warrener_services.gateway.shown.found import shown
-
-from .given import TheGateway
 
 router = APIRouter(prefix="/alerts", tags=["alerts"])
 

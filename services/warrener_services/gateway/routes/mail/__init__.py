@@ -1,0 +1,1 @@
+"""The routes about mails: alerts for admins, and the mailboxes of owners."""

@@ -1,0 +1,36 @@
+"""The addresses of owners, and their codes."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+
+from warrener import AsyncClient, NotFound, Refused
+from warrener.store import Store
+
+
+async def test_an_address_changes_only_by_an_admin_and_its_latest_code(client: AsyncClient, store: Store) -> None:
+    async def code_for(address: str) -> str:
+        await client.set_mailbox(address, owner="ada")
+        return json.loads((await store.read(lambda tx: tx.letters.of_fold("code:ada")))[-1].content)["code"]
+
+    with pytest.raises(Refused, match="cannot change their own"):
+        await client.set_mailbox("ada@example.org")
+    with pytest.raises(Refused, match="no address of mail"):
+        await code_for("ada@example.org\nBcc: eve@example.org")
+    void, used = await code_for("a@example.org"), await code_for("b@example.org")
+    await client.confirm_mailbox(used)
+    for code in (void, used, "", "\0"):
+        with pytest.raises(NotFound):
+            await client.confirm_mailbox(code)
+    old = await code_for("c@example.org")
+    (row,) = await store.read(lambda tx: tx.mailboxes.page("", 9))
+    await store.transact(lambda tx: tx.mailboxes.put(replace(row, set_at=row.set_at - timedelta(hours=25))))
+    with pytest.raises(NotFound):
+        await client.confirm_mailbox(old)
+    assert [(one.address, one.outcome) for one in await client.mailboxes()] == [("b@example.org", "expired")]
+    await client.remove_mailbox("ada")
+    assert await client.mailboxes() == []
