@@ -27,20 +27,22 @@ if TYPE_CHECKING:
         Unavailable,
         WarrenerError,
     )
+    from warrener.relay.writing import Submissions
     from warrener.worker.functions.telling import last_progress, progress
     from warrener.worker.functions.worker import Worker
     from warrener.workflows.python.builder import Task, Workflow
 
 __all__ = [
     "AsyncClient", "Client", "Conflict", "GatewayUnavailable", "InvalidSettings", "InvalidWorkflow", "NotFound",
-    "Overloaded", "Refused", "RunAsked", "Task", "TaskFailed", "Unavailable", "WarrenerError", "Worker", "Workflow",
-    "last_progress", "progress",
+    "Overloaded", "Refused", "RunAsked", "Submissions", "Task", "TaskFailed", "Unavailable", "WarrenerError", "Worker",
+    "Workflow", "last_progress", "progress",
 ]  # fmt: skip
 
 _HOMES = {
     "AsyncClient": "warrener.client.on_asyncio",
     "Client": "warrener.client.blocking",
     "RunAsked": "warrener.client.views.runs",
+    "Submissions": "warrener.relay.writing",
     "Task": "warrener.workflows.python.builder",
     "Worker": "warrener.worker.functions.worker",
     "Workflow": "warrener.workflows.python.builder",

@@ -1,0 +1,97 @@
+"""Submissions within the transactions of a shop's own database."""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+from collections.abc import AsyncIterator
+from contextlib import closing
+from pathlib import Path
+
+import asyncpg
+import pytest
+from sqlalchemy import NullPool, create_engine
+
+from gateways import WORKFLOW
+from warrener import AsyncClient, Refused, Submissions, Unavailable
+from warrener.messages.keys import make_keys, read_submit_key
+from warrener.relay.delivery import Relayed, deliver
+from warrener.relay.table import SubmissionTable
+
+
+@pytest.fixture
+def submissions(tmp_path: Path) -> Submissions:
+    make_keys(tmp_path)
+    return Submissions(tmp_path, owner="shop")
+
+
+@pytest.fixture
+async def shop(tmp_path: Path) -> AsyncIterator[sqlite3.Connection]:
+    await SubmissionTable(f"sqlite:///{tmp_path}/shop").create()
+    with closing(sqlite3.connect(tmp_path / "shop")) as connection:
+        yield connection
+
+
+async def relayed(client: AsyncClient, folder: Path, url: str = "") -> list[Relayed]:
+    async with SubmissionTable(url or f"sqlite:///{folder}/shop") as table:
+        return [one async for one in deliver(table, client, read_submit_key(folder))]
+
+
+async def keys_of(client: AsyncClient) -> list[str]:
+    return sorted(run.key for run in (await client.runs()).runs)
+
+
+async def test_a_commit_gives_one_run_although_its_relay_fails_halfway(
+    client: AsyncClient, submissions: Submissions, shop: sqlite3.Connection, tmp_path: Path
+) -> None:
+    submissions.submit(shop, WORKFLOW, key="undone")
+    shop.rollback()
+    with create_engine(f"sqlite:///{tmp_path}/shop", poolclass=NullPool).begin() as connection:
+        submissions.submit(connection, WORKFLOW, {"day": "'; --ü"}, key="done", not_before="2030-01-01T00:00:00Z")
+    shop.execute("CREATE TRIGGER t BEFORE DELETE ON warrener_submissions BEGIN SELECT RAISE(FAIL, 'no'); END")
+    async with AsyncClient("http://127.0.0.1:1") as nobody:
+        for gateway in (nobody, client):
+            with pytest.raises(Unavailable):
+                await relayed(gateway, tmp_path)
+    assert await keys_of(client) == ["done"]
+    shop.execute("DROP TRIGGER t")
+    assert [len(await relayed(client, tmp_path)) for _ in range(2)] == [1, 0]
+    assert await keys_of(client) == ["done"]
+
+
+async def test_forged_and_refused_rows_are_set_aside_and_delay_no_other(
+    client: AsyncClient, submissions: Submissions, shop: sqlite3.Connection, tmp_path: Path
+) -> None:
+    with shop:
+        submissions.submit(shop, WORKFLOW, key="forged")
+        shop.execute("UPDATE warrener_submissions SET body = replace(body, 'plot', 'evil')")
+        shop.execute("INSERT INTO warrener_submissions (body, signature) VALUES (x'ff', CAST(x'ff' AS TEXT))")
+        submissions.submit(shop, WORKFLOW, key="refused", task_class="none-such")
+        submissions.submit(shop, WORKFLOW, key="good")
+        for wrong in ({"key": "k", "params": {"night": 1}}, {"key": None}, {"key": "k", "strict": True}):
+            with pytest.raises(Refused):
+                submissions.submit(shop, WORKFLOW, **wrong)
+    assert [bool(one.problem) for one in await relayed(client, tmp_path)] == [True, True, True, False]
+    assert await relayed(client, tmp_path) == []
+    await SubmissionTable(f"sqlite:///{tmp_path}/shop").try_again()
+    assert len(await relayed(client, tmp_path)) == 3
+    assert await keys_of(client) == ["good"]
+
+
+@pytest.mark.postgresql
+async def test_a_late_commit_is_found_and_two_relays_double_nothing(
+    client: AsyncClient, submissions: Submissions, postgresql_url: str, tmp_path: Path
+) -> None:
+    async with SubmissionTable(postgresql_url) as table:
+        with pytest.raises(Refused, match="--init"):
+            await table.waiting(0)
+        await table.create()
+    async with asyncpg.create_pool(postgresql_url, min_size=2) as pool, pool.acquire() as slow, slow.transaction():
+        with pytest.raises(Refused, match="submit_async"):
+            submissions.submit(slow, WORKFLOW, key="unawaited")
+        await submissions.submit_async(slow, WORKFLOW, key="slow")
+        await submissions.submit_async(pool, WORKFLOW, key="quick")
+        await relayed(client, tmp_path, postgresql_url)
+        assert await keys_of(client) == ["quick"]
+    await asyncio.gather(*(relayed(client, tmp_path, postgresql_url) for _ in range(2)))
+    assert await keys_of(client) == ["quick", "slow"]
