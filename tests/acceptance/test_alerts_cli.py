@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from mailserver import Authority, MailServer, mail_server
+from warrener import AsyncClient
 
 pytestmark = [pytest.mark.slow]
 BAD = 'workflow: bad\ntasks:\n  boom:\n    job: {argv: [sh, -c, "echo dead >&2; exit 3"]}\n'
@@ -139,3 +140,30 @@ async def test_wrong_settings_of_mails_are_said_at_the_start(place: Place) -> No
     code, _, error = await place.types("up")
     assert code != 0
     assert "WARRENER_MAIL_SERVERS: mail.example.org: mails travel without TLS on this host only" in error
+
+
+async def test_an_owner_confirms_an_address_and_is_told_as_workflows_ask(place: Place, server: MailServer) -> None:
+    def flow(name: str, on: str, command: str, **more: str) -> dict[str, object]:
+        return {"workflow": name, "notify": {"on": [on]}, "tasks": {"t": {"job": {"shell": command}, **more}}}
+
+    def told(owner: str) -> str:
+        return "".join(one.get_body("plain").get_content() for one in server.mails if one["To"].startswith(owner))
+
+    place.environment["WARRENER_ALERT_WINDOW"] = "0.2s"
+    async with place.up(), AsyncClient(f"unix:{place.folder}/state/gateway.sock") as client:
+        for owner in ("bob", "eve"):
+            await client.set_mailbox(f"{owner}@example.org", owner=owner)
+        await server.until_mails(2)
+        code = told("bob").partition("notify confirm ")[2].split()[0]
+        assert "go to bob@example.org" in (await place.types("notify", "confirm", code))[1]
+        assert "no confirmed address" in (await client.submit(flow("untold", "ended", "true"), owner="eve")).note
+        await (await client.submit(flow("untold", "failed", "sleep 0.1", deadline="0.01s"), owner="bob")).wait()
+        await client.submit_many(flow("fine", "ended", "true"), [{}] * 6, owner="bob")
+        await client.submit(flow("slow", "late", "sleep 0.1", deadline="0.01s"), owner="bob")
+        await (bad := await client.submit(flow("bad", "failed", "false"), owner="bob")).wait()
+        await client.retry(bad.id)
+        wanted = {"fine has succeeded": 6, "bad has failed": 2, "t of slow": 1}
+        await server.until(lambda: all(told("bob").count(words) >= times for words, times in wanted.items()))
+    assert "runs ended" in told("bob"), "they are folded"
+    assert "untold" not in told("bob") + told("eve")
+    assert "of fine" not in told("ada"), "admins get no mails of owners"

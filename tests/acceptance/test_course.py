@@ -166,3 +166,33 @@ def test_a_map_runs_over_the_file_of_a_job_and_again_with_fresh_items(terminal: 
     terminal.gets("rerun", run.id, "--from", "each", "--fresh-items")
     assert run.wait(60).state == "succeeded"
     assert {file.name for file in folder.glob("*.png")} == {"photo-1.png", "photo-15001.png", "new.png"}
+
+
+WITH_CODE = """\
+workflow: flow
+params: {to: {type: string}}
+values: {prod: {to: there}}
+workflows: {inner: {tasks: {a: {job: {argv: [sh, go, inner]}}}}}
+tasks:
+  plain: {job: {argv: [sh, go, "{{ params.to }}"]}}
+  own: {job: {argv: [sh, go, own], outputs: [own]}}
+  each: {for_each: [item], job: {argv: [sh, go, "{{ item }}"]}}
+  within: {workflow: inner}
+"""
+
+
+def test_a_run_keeps_its_code_and_its_values_until_it_is_given_others(
+    terminal: Terminal, client: Client, tmp_path: Path
+) -> None:
+    log, script = tmp_path / "log", tmp_path / "go"
+    (tmp_path / "flow.yaml").write_text(WITH_CODE)
+    script.write_text(f"touch $1; echo old-$1 >>{log}")
+    run = client.run(terminal.submits(f"{tmp_path}/flow.yaml", "--folder", str(tmp_path), "--env", "prod"))
+    assert run.wait(60).state == "succeeded"
+    script.write_text(script.read_text().replace("old-", "new-"))
+    client.rerun(run.id, ["plain"], workflow=client.prepare(tmp_path / "flow.yaml"))
+    assert run.wait(60).state == "succeeded"
+    client.rerun(run.id, workflow=client.prepare(tmp_path / "flow.yaml", code=tmp_path))
+    assert run.wait(60).state == "succeeded"
+    both = [f"{age}-{word}" for age in ("new", "old") for word in ("inner", "item", "own", "there")]
+    assert sorted(log.read_text().split()) == [*both, "old-there"]

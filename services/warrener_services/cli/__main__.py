@@ -22,10 +22,10 @@ from warrener_services.cli.runs import plan
 from .doctor import command as doctor
 from .fleet import drain, elastic, find, limits, targets, workers
 from .imports import import_
-from .programs import config, health, serve, settings
+from .programs import config, health, relay, serve, settings
 from .runs import init, interventions, logs, revisions, runs, submit, tasks, validate
 from .time import backfill, deploy, schedules
-from .upkeep import alerts, archive, backup, clean, parked
+from .upkeep import alerts, archive, backup, clean, notify, parked
 
 _EPILOG = """\
 [bold]A first run, in two terminals[/bold]
@@ -90,6 +90,7 @@ for _part in (
     submit, runs, tasks, interventions, revisions, logs, init, validate, plan, import_,
     deploy, schedules, backfill, serve, workers, drain, limits,
     scheduling, targets, find, settings, config, health, elastic, parked, alerts, archive, backup, clean, doctor,
+    notify, relay,
 ):  # fmt: skip
     _part.register(app)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -14,6 +15,11 @@ TheRunOrTask = Annotated[
     str, typer.Argument(metavar="RUN[/TASK]", help="A run's id, or the first characters of one; with a task's name.")
 ]
 TheTask = Annotated[str | None, typer.Argument(metavar="[TASK]", help="The task, if it is not named with RUN.")]
+WithFolder = Annotated[
+    Path | None,
+    typer.Option("--folder", metavar="FOLDER", help="Send its files along: jobs find them where they work."),
+]
+ForEnv = Annotated[str | None, typer.Option("--env", metavar="NAME", help="Which of its `values` hold, such as prod.")]
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 
 

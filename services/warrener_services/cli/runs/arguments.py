@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from warrener.client.packs import Luggage, luggage_of
 from warrener.errors import InvalidWorkflow, Refused
 from warrener.rules.retries import read_duration
 from warrener.values.instants import in_utc
@@ -23,14 +24,29 @@ if TYPE_CHECKING:
 MAX_FILE_BYTES = 1024 * 1024
 
 
-def read_definition(file: str, check: Callable[[Definition], Iterable[Problem]] = lambda _: ()) -> Definition:
+def read_definition(
+    file: str, check: Callable[[Definition], Iterable[Problem]] = lambda _: (), luggage: Luggage | None = None
+) -> Definition:
     """Read a workflow from a file, or from stdin for `-`; `check` may find further problems."""
+    luggage = luggage or Luggage()
     if file == "-":
-        return read_workflow(stdin_text(), "stdin", check)
-    path = Path(file)
+        return read_workflow(stdin_text(), "stdin", check, luggage.top)
+    path = luggage.path_of(file)
     if path.is_dir():
         raise InvalidWorkflow([f"{file}: is a folder; give the file of a workflow"])
-    return read_workflow(path, check=check)
+    return read_workflow(path, str(Path(file)), check, luggage.top)
+
+
+def read_and_send(file: str, folder: Path | None, env: str | None) -> Definition:
+    """Read a workflow with the values of `env`, and let the gateway keep a folder as its code."""
+    from warrener.client.blocking import Client
+
+    with luggage_of(folder, env) as luggage:
+        definition = read_definition(file, luggage=luggage)
+    if luggage.pack is not None:
+        with Client() as client:
+            client.send_pack(luggage.pack)
+    return definition
 
 
 def stdin_text() -> str:

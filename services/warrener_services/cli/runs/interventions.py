@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener_services.cli.options import AsJson, TheRun, TheRunOrTask, TheTask, named_task
+from warrener_services.cli.options import AsJson, ForEnv, TheRun, TheRunOrTask, TheTask, WithFolder, named_task
 
 if TYPE_CHECKING:
     from warrener.client.blocking import Client
@@ -77,17 +77,21 @@ def rerun(
         str | None,
         typer.Option("--with", metavar="FILE", help="A mended workflow; what has another form in it runs again, too."),
     ] = None,
+    folder: WithFolder = None,
+    env: ForEnv = None,
     reason: Reason = "",
     as_json: AsJson = False,
 ) -> None:
     """Run tasks of a run again, with the workflow as it was submitted, or with a mended one."""
     from warrener.errors import Refused
 
-    from .arguments import read_definition
+    from .arguments import read_and_send
 
     if sum(map(bool, (from_, only, failed))) > 1:
         raise Refused("give one of --failed, --from and --only")
-    workflow = None if mended is None else read_definition(mended).definition
+    if mended is None and (folder or env):
+        raise Refused("--folder and --env go with --with FILE; without them, the run keeps its code and its values")
+    workflow = None if mended is None else read_and_send(mended, folder, env).definition
     carry_out(
         lambda client: client.rerun(
             run, from_ or only or (), alone=bool(only), cancel=cancel, fresh_items=fresh_items, workflow=workflow,

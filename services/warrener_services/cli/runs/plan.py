@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener_services.cli.options import AsJson
+from warrener_services.cli.options import AsJson, ForEnv
 from warrener_services.cli.runs.submit import InProject, OfClass, OfOwner, Params, ParamsFile, WithPriority
 
 if TYPE_CHECKING:
@@ -36,14 +36,16 @@ def plan(
     project: InProject = None,
     task_class: OfClass = None,
     priority: WithPriority = None,
+    env: ForEnv = None,
     as_json: AsJson = False,
 ) -> None:
     """Show where and when the tasks of a workflow would run; nothing is submitted."""
     from warrener.client.blocking import Client
+    from warrener.client.packs import Luggage
     from warrener_services.cli.runs.arguments import read_definition, read_params
     from warrener_services.cli.screen import say_json
 
-    definition = read_definition(file)
+    definition = read_definition(file, luggage=Luggage(env=env))
     values = read_params(definition, param or [], params)
     with Client() as client:
         found = client.plan(

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from warrener.errors import Refused
-from warrener_services.cli.options import AsJson
+from warrener_services.cli.options import AsJson, ForEnv, WithFolder
 
 if TYPE_CHECKING:
     from warrener.values.json_text import Json
@@ -29,6 +29,7 @@ _EPILOG = r"""
   warrener submit plots.yaml --params july.yaml --key plots-july  # same run
   warrener submit plots.yaml --tag nightly --note "with the new masks"
   warrener submit plots.yaml --param-file days.csv --tag july   # a run for each row
+  warrener submit plots.yaml --folder . --env prod   # with your scripts
   cat plots.yaml | warrener submit -
 
 With --watch the exit code is 0 when the run succeeded, and 1 when it did not. Ctrl-C stops watching, not the run.
@@ -41,6 +42,14 @@ ParamsFile = Annotated[Path | None, typer.Option(dir_okay=False, help="A YAML fi
 OfOwner = Annotated[str | None, typer.Option(help="The owner of the run; default: your user's name.")]
 InProject = Annotated[str | None, typer.Option(help="The project of the run, for shares and dedicated workers.")]
 OfClass = Annotated[str | None, typer.Option("--class", help="The class of every task, such as urgent or batch.")]
+_ParamFile = Annotated[
+    Path | None,
+    typer.Option(metavar="ROWS", dir_okay=False, help="A run for each row of a .csv or .jsonl file of parameters."),
+]
+_RescueTo = Annotated[
+    Path | None,
+    typer.Option(metavar="FILE", dir_okay=False, help="With --watch: what a run has done that does not succeed."),
+]
 _Expires = Annotated[
     str | None, typer.Option(metavar="WHEN", help="Cancel it if no task has started by a moment, or within a duration.")
 ]
@@ -60,10 +69,9 @@ def submit(
     *,
     param: Params = None,
     params: ParamsFile = None,
-    param_file: Annotated[
-        Path | None,
-        typer.Option(metavar="ROWS", dir_okay=False, help="A run for each row of a .csv or .jsonl file of parameters."),
-    ] = None,
+    param_file: _ParamFile = None,
+    folder: WithFolder = None,
+    env: ForEnv = None,
     key: Annotated[str | None, typer.Option(help="The same owner and key always give the same run.")] = None,
     owner: OfOwner = None,
     priority: WithPriority = None,
@@ -80,17 +88,14 @@ def submit(
         str | None, typer.Option(metavar="FILE", help="What `warrener rescue` wrote of an earlier run: it is done.")
     ] = None,
     watch: Annotated[bool, typer.Option("--watch", "-w", help="Watch the run until it ends.")] = False,
-    rescue_to: Annotated[
-        Path | None,
-        typer.Option(metavar="FILE", dir_okay=False, help="With --watch: what a run has done that does not succeed."),
-    ] = None,
+    rescue_to: _RescueTo = None,
     as_json: AsJson = False,
 ) -> None:
     """Submit a workflow; returns when the run is committed."""
-    from .arguments import read_definition, read_mapping, read_moment, read_params, read_start
+    from .arguments import read_and_send, read_mapping, read_moment, read_params, read_start
 
     moment = None if logical_time is None else read_moment(logical_time)
-    definition = read_definition(file)
+    definition = read_and_send(file, folder, env)
     values = read_params(definition, param or [], params)
     more: dict[str, Any] = {"key": key, "priority": priority, "logical_time": moment, "tags": tag or (), "note": note}
     more |= {"task_class": task_class, "project": project, "strict": strict, **read_start(at, delay, expires)}

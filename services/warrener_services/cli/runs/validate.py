@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from warrener_services.cli.options import AsJson
+from warrener_services.cli.options import AsJson, ForEnv
 
 _EPILOG = """\
 [bold]Examples[/bold]
@@ -26,6 +26,7 @@ def validate(
     file: Annotated[str | None, typer.Argument(metavar="FILE", help="The workflow (YAML); - reads stdin.")] = None,
     *,
     schema: Annotated[bool, typer.Option("--schema", help="Print the JSON schema of workflows.")] = False,
+    env: ForEnv = None,
     as_json: AsJson = False,
 ) -> None:
     """Check a workflow without submitting it; names every problem with its line."""
@@ -42,6 +43,7 @@ def validate(
         raise typer.BadParameter("give the FILE of a workflow, or --schema")
     import gc
 
+    from warrener.client.packs import Luggage
     from warrener.errors import InvalidWorkflow
     from warrener.workflows.time.reading import rule_text, schedule_of
 
@@ -50,7 +52,9 @@ def validate(
 
     gc.disable()  # this process ends soon, and collecting garbage among 100,000 tasks takes long
     try:
-        definition = read_definition(file, lambda read: [*read.problems_of_every_run(), *wrong_names(read)])
+        definition = read_definition(
+            file, lambda read: [*read.problems_of_every_run(), *wrong_names(read)], Luggage(env=env)
+        )
     except InvalidWorkflow as error:
         if not as_json:
             raise

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from warrener.errors import InvalidWorkflow
-from warrener_services.cli.options import AsJson
+from warrener.errors import InvalidWorkflow, Refused
+from warrener_services.cli.options import AsJson, ForEnv, WithFolder
 
 from .options import ItsProject, TheWorkflow
 
 if TYPE_CHECKING:
+    from warrener.client.packs import Luggage
     from warrener.client.views.schedules import Deployed
+    from warrener.files.packs import Pack
     from warrener.workflows.definition import Definition
 
 _EPILOG = r"""
@@ -28,6 +31,10 @@ _EPILOG = r"""
 [bold]Examples[/bold]
   warrener deploy nightly.yaml --dry-run
   warrener deploy workflows/*.yaml
+  warrener deploy nightly.yaml --folder . --env prod
+  warrener deploy git+https://example.org/lab/plots.git@4f2a9c1 nightly.yaml
+
+Behind git+URL@COMMIT, files are those of that commit (default: workflow.yaml), and all its files are the code of jobs.
 
 All files are checked before the first is deployed. Runs keep the version that they began with.
 """
@@ -44,6 +51,8 @@ def deploy(
     *,
     owner: Annotated[str | None, typer.Option(help="The owner of their runs; default: as before, else you.")] = None,
     project: ItsProject = None,
+    folder: WithFolder = None,
+    env: ForEnv = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would change.")] = False,
     as_json: AsJson = False,
 ) -> None:
@@ -53,13 +62,16 @@ def deploy(
 
     from .shown import outlook
 
-    definitions, problems, found = _read(files), list[str](), {}
+    definitions, pack = _with_code(files, folder, env)
+    problems, found = list[str](), {}
     with Client() as client:
         for file, one in definitions.items():
             with _collected(problems, f"{file}: "):
                 found[file] = client.deploy(one.definition, project=project, owner=owner, dry_run=True)
         if problems:
             raise InvalidWorkflow(problems)
+        if pack is not None and not dry_run:
+            client.send_pack(pack)
         for file, view in found.items():
             if not as_json:
                 _show_changes(view)
@@ -83,13 +95,25 @@ def undeploy(workflow: TheWorkflow, *, project: ItsProject = None, as_json: AsJs
     say_json(view) if as_json else say(f"{workflow} is not deployed any more.")
 
 
-def _read(files: Sequence[str]) -> dict[str, Definition]:
+def _with_code(files: Sequence[str], folder: Path | None, env: str | None) -> tuple[dict[str, Definition], Pack | None]:
+    from warrener.client.packs import luggage_of
+    from warrener.files.git import GIT
+
+    sources: list[Path | str] = [one for one in files if one.startswith(GIT)]
+    sources += [] if folder is None else [folder]
+    if len(sources) > 1:
+        raise Refused("code comes from one place: give one git+URL@COMMIT, or --folder")
+    with luggage_of(sources[0] if sources else None, env) as luggage:
+        return _read([one for one in files if not one.startswith(GIT)] or ["workflow.yaml"], luggage), luggage.pack
+
+
+def _read(files: Sequence[str], luggage: Luggage) -> dict[str, Definition]:
     from warrener_services.cli.runs.arguments import read_definition
 
     definitions, problems, first = {}, list[str](), dict[str, str]()
     for file in dict.fromkeys(files):
         with _collected(problems):
-            one = definitions[file] = read_definition(file, lambda read: read.problems_of_every_run())
+            one = definitions[file] = read_definition(file, lambda read: read.problems_of_every_run(), luggage)
             if first.setdefault(one.name, file) != file:
                 problems.append(f"{file}: {first[one.name]} is the workflow {one.name} too; rename one of them")
     if problems:
