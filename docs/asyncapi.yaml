@@ -2722,6 +2722,11 @@ components:
           maxLength: 110
           title: Progress
           type: string
+        code_at:
+          anyOf:
+          - $ref: '#/components/schemas/PackAddress'
+          - type: 'null'
+          default: null
         run_site:
           anyOf:
           - $ref: '#/components/schemas/RunSite'
@@ -2814,6 +2819,29 @@ components:
       - cancelled
       title: Outcome
       type: string
+    PackAddress:
+      description: 'The signed address of a job''s code: `GET /packs/DIGEST/pieces/N?until_s=…&signature=…` at any gateway.'
+      properties:
+        pieces:
+          maximum: 1000
+          minimum: 1
+          title: Pieces
+          type: integer
+        until_s:
+          maximum: 9007199254740992
+          minimum: 0
+          title: Until S
+          type: integer
+        signature:
+          pattern: ^[0-9a-f]{32}$
+          title: Signature
+          type: string
+      required:
+      - pieces
+      - until_s
+      - signature
+      title: PackAddress
+      type: object
     Progress:
       description: 'How far an attempt is: a share from 0 to 1, if it knows one, and its words.'
       properties:
