@@ -125,7 +125,7 @@ def test_no_pattern_lets_a_line_end_through() -> None:
     assert len(patterns) > 4
     for pattern, place in patterns.items():
         check = TypeAdapter(Annotated[str, Field(pattern=pattern)])
-        sample = next(text for text in ("a", "0" * 16, "0" * 32, "class=a") if takes(check, text))
+        sample = next(text for text in ("a", "0" * 16, "0" * 32, "0" * 64, "class=a") if takes(check, text))
         assert place == "AckAsked.note" or not takes(check, f"{sample}\n"), f"{place}: {pattern}"
 
 

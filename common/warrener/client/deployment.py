@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 from warrener.client import answers, requests
 from warrener.client.data import AsyncDataQuestions, DataQuestions
+from warrener.client.mailboxes import AsyncMailboxQuestions, MailboxQuestions
+from warrener.client.packs import AsyncPackQuestions, PackQuestions
 from warrener.client.requests import Ask
 from warrener.client.schedules import AsyncScheduleQuestions, ScheduleQuestions
 from warrener.client.views.alerts import AlertDetail, AlertView, ParkedDetail, ParkedView
@@ -31,7 +33,7 @@ if TYPE_CHECKING:
     from warrener.workflows.python.builder import Workflow
 
 
-class DeploymentQuestions(DataQuestions, ScheduleQuestions):
+class DeploymentQuestions(DataQuestions, ScheduleQuestions, PackQuestions, MailboxQuestions):
     """The questions of `Client` about the deployment."""
 
     def configuration(self) -> list[ConfiguredView]:
@@ -203,7 +205,7 @@ class DeploymentQuestions(DataQuestions, ScheduleQuestions):
         return answers.read(AlertDetail, self._ask(Ask("POST", "/alerts/test", safe=False)))
 
 
-class AsyncDeploymentQuestions(AsyncDataQuestions, AsyncScheduleQuestions):
+class AsyncDeploymentQuestions(AsyncDataQuestions, AsyncScheduleQuestions, AsyncPackQuestions, AsyncMailboxQuestions):
     """The questions of `AsyncClient` about the deployment."""
 
     async def configuration(self) -> list[ConfiguredView]:

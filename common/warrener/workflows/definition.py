@@ -28,7 +28,7 @@ from warrener.values.problems import (
     sentences,
     show,
 )
-from warrener.workflows.children import called_by, composed, in_turn, wrong_params
+from warrener.workflows.children import called_by, composed, in_turn, with_code, wrong_params
 from warrener.workflows.data.consumers import read_trigger
 from warrener.workflows.data.links import own_loops
 from warrener.workflows.data.reading import packed_data
@@ -149,7 +149,9 @@ class Definition:
         inner, told = definition.get("workflows") or {}, list[str]()
         children: Mapping[str, Definition]
         if known is None:
-            children, told = _children(inner, problems, place, accepted=accepted)
+            children, told = _children(
+                with_code(inner, definition.get("code"), problems), problems, place, accepted=accepted
+            )
         else:
             children = {name: known[name] for name in inner if name in known}
         workflow = fields.read(definition, problems)

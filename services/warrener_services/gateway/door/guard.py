@@ -1,7 +1,7 @@
 """The guard before every route: the token, the room that there is, the limit of a body, headers that browsers heed.
 
-The guard denies by default. Exactly `GET /health` is exempt, and the open routes, each by its object; a prefix or an
-ending would exempt other routes too. Strangers have a room of their own.
+The guard denies by default. Exactly `GET /health` and the open routes are exempt, which check a proof of their own. A
+prefix or an ending would exempt other routes too. Bodies of strangers have a room of their own.
 """
 
 from __future__ import annotations
@@ -71,24 +71,24 @@ class Guard:
         open_routes: Sequence[BaseRoute] = (),
     ) -> None:
         self._app, self._tokens, self._refusals = app, tokens, refusals
-        self._room, self._open_routes, self._porch = (
-            room or Room(),
-            open_routes,
-            Room(requests=_MOST_STRANGERS, size_bytes=_MOST_STRANGERS * MAX_BODY_BYTES),
-        )
+        self._room = room or Room()
+        self._open_routes = open_routes
+        self._porch = Room(requests=_MOST_STRANGERS, size_bytes=_MOST_STRANGERS * MAX_BODY_BYTES)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
             return
         answer = _with_headers(send)
-        is_known = (scope["path"] == "/health" and scope["method"] == "GET") or self._tokens.let_in(scope)
-        if not is_known and not any(route.matches(scope)[0] is Match.FULL for route in self._open_routes):
+        is_known = self._tokens.let_in(scope)
+        if not (is_known or self._is_open(scope)):
             self._refusals.tell("a request without a valid token", _client(scope))
             await _refuse(answer, 401, _NO_TOKEN, (b"www-authenticate", b"Bearer"), _CLOSE)
             return
         try:
             with ExitStack() as held:
-                body = await self._body(scope, receive, held, self._room if is_known else self._porch)
+                body = await self._body(
+                    scope, receive, held, self._room if is_known or not _size(scope) else self._porch
+                )
                 await self._app(scope, _replay(body, receive), answer)
         except _Refusal as refusal:
             self._refusals.tell(refusal.sort, _client(scope))
@@ -97,6 +97,11 @@ class Guard:
             self._refusals.tell("more than the gateway takes at a time", _client(scope))
             retry_after = str(math.ceil(error.retry_after_s)).encode()
             await _refuse(answer, 429, str(error), (b"retry-after", retry_after))
+
+    def _is_open(self, scope: Scope) -> bool:
+        if scope["path"] == "/health" and scope["method"] == "GET":
+            return True
+        return any(route.matches(scope)[0] is Match.FULL for route in self._open_routes)
 
     async def _body(self, scope: Scope, receive: Receive, held: ExitStack, room: Room) -> bytes:
         """Read a whole body, chunked or not, while there is room for it."""

@@ -22,6 +22,7 @@ from warrener.workflows.submission import definition_row
 from warrener.workflows.targets_file.described import changes
 from warrener.workflows.templates.cost import READ_AT_ONCE_S, reading_s
 from warrener.workflows.time.reading import has_same_times, rule_text, schedule_of
+from warrener_services.gateway.accepting import missing_code, untold
 from warrener_services.gateway.callers import Caller
 from warrener_services.gateway.gateway import Gateway
 
@@ -50,6 +51,8 @@ async def deploy(gateway: Gateway, caller: Caller, project: str, asked: DeployAs
     if asked.after not in (None, version.version - 1):
         raise meanwhile
     warnings = await _tried(gateway, caller, version, definition)
+    if definition.definition.get("notify"):
+        warnings += await gateway.read(lambda tx: untold(tx, version.owner))
     lines = await gateway.read(lambda tx: _changes(tx, old, version, definition))
     row = replace(old or ScheduleRow(version, name, home_shard(name, gateway.known_shards()), now), deployed=version)
 
@@ -57,7 +60,9 @@ async def deploy(gateway: Gateway, caller: Caller, project: str, asked: DeployAs
         if problems := [*loops(journal.rows, project, definition.name, links_of(project, definition.definition))]:
             raise InvalidWorkflow(problems)
         if not asked.dry_run:
-            journal.tx.write(Changes(definitions=[definition_row(definition, now)]))
+            if problems := missing_code(journal.tx, kept := definition_row(definition, now)):
+                raise InvalidWorkflow(problems)
+            journal.tx.write(Changes(definitions=[kept]))
             journal.tx.schedules.deploy(version, row.shard)
             link_workflow(journal, version, definition.definition)
             stir(journal.tx, row)

@@ -18,8 +18,10 @@ _TABLES = {
     "datasets": (1, "topic project versions:int newest_at:int? fresh_s:float? due_at:int?", ["due_at"]),
     "versions": (
         1,
-        "offset:int topic partition version:int state checks reached:int digest uri by at:int key? run? root?"
-        " task? attempt:int? reason",
+        (
+            "offset:int topic partition version:int state checks reached:int digest uri by at:int key? run? root?"
+            " task? attempt:int? reason"
+        ),
         ["key", "root", "topic offset", "topic partition offset"],
     ),
     "reads": (2, "run offset:int since:int", ["offset"]),
@@ -37,8 +39,10 @@ _TABLES = {
     "gatherings": (2, "consumer key offsets size:int at:int due_at:int?", ["consumer due_at"]),
     "waits": (
         1,
-        "name run n:int root project ticket conditions priority:int deadline_at:int path_s:float at:int"
-        " due_at:int? progress interests says is_open:bool is_stuck:bool",
+        (
+            "name run n:int root project ticket conditions priority:int deadline_at:int path_s:float at:int"
+            " due_at:int? progress interests says is_open:bool is_stuck:bool"
+        ),
         ["due_at", "run"],
     ),
     "interests": (3, "topic key wait", ["wait"]),
