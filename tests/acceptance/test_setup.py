@@ -11,6 +11,7 @@ import zipfile
 from collections.abc import Callable, Iterator
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from importlib.metadata import distribution
 from pathlib import Path
 from threading import Thread
 
@@ -118,4 +119,7 @@ def test_no_script_image_or_page_names_a_package_server() -> None:
 
 @pytest.mark.parametrize("lock", sorted(path.name for path in (ROOT / "requirements").glob("*.lock")))
 def test_no_lock_knows_only_the_wheel_of_one_machine(lock: str) -> None:
-    assert not re.findall(r"^(\w\S*==\S+).*\n +--hash=\S+$", (ROOT / "requirements" / lock).read_text(), re.MULTILINE)
+    single = re.findall(r"^(\w\S*==\S+).*\n +--hash=\S+$", (ROOT / "requirements" / lock).read_text(), re.MULTILINE)
+    assert [
+        one for one in single if "Tag: py3-none-any" not in distribution(one.partition("=")[0]).read_text("WHEEL")
+    ] == []

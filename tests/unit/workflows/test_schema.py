@@ -114,7 +114,7 @@ WRONG = [
     "workflow: W\ntasks: {t: {job: {argv: [a]}}}",
     "workflow: w\ntasks: {}",
     "workflow: w\nversion: 1\ntasks: {t: {job: {argv: [a]}}}",
-    "workflow: w\nschedule: daily\ntasks: {t: {job: {argv: [a]}}}",
+    "workflow: w\nschedule: {crom: daily}\ntasks: {t: {job: {argv: [a]}}}",
     "workflow: w\ntasks: {t: {}}",
     "workflow: w\ntasks: {t: {job: {argv: [a]}, call: {function: a.b}}}",
     "workflow: w\ntasks: {t: {job: {argv: [a], shell: b}}}",

@@ -27,7 +27,7 @@ class DeployAsked(ByAsked):
 
     workflow: dict[str, Json] | Text = Field(description="The definition: a JSON object, or YAML text.")
     owner: NameText | None = Field(default=None, description="The owner of its runs; default: as before, else `by`.")
-    after: int | None = Field(default=None, ge=0, lt=LARGEST, description="The version that it must follow.")
+    after: int | None = Field(default=None, ge=0, le=LARGEST - 1, description="The version that it must follow.")
     dry_run: bool = Field(default=False, description="Only tell what would change.")
 
 

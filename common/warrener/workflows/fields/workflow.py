@@ -145,13 +145,7 @@ def read(definition: Mapping[str, Json], problems: list[Problem]) -> WrittenWork
     defaults = read_defaults(({"class": header.task_class} if header.task_class else {}) | header.defaults, problems)
     reader = TaskReader(defaults, header.tasks, problems, frozenset(header.closing), groups)
     tasks = with_sites(tuple(reader.read(name) for name in header.tasks), header.site, header.tasks, problems)
-    if awaits := read_awaits(header.awaits, (), problems):
-        tasks = tuple(_awaiting(task, awaits) for task in tasks)
-    if header.code is not None:
-        for job in (task for task in tasks if task.kind is Kind.JOB):
-            job.section["code"] = header.code.digest
-    if isinstance(header.schedule, dict) and isinstance(zone := header.schedule.get("zone"), str):
-        tasks = tuple(_in_zone(task, zone) for task in tasks)
+    tasks = _under(header, tasks, problems)
     if sum(task.policy.adds for task in tasks) > MAX_ADDING:
         says = f"more than {MAX_ADDING} tasks add others, and each time the whole workflow is read again"
         problems.append(Problem(("tasks",), f"{says}; let one task add them all"))
@@ -162,6 +156,18 @@ def read(definition: Mapping[str, Json], problems: list[Problem]) -> WrittenWork
     return WrittenWorkflow(
         header.workflow, header.version, params, tasks, header.closing, on_failure, groups, header.concurrency
     )
+
+
+def _under(header: WorkflowTop, tasks: tuple[WrittenTask, ...], problems: list[Problem]) -> tuple[WrittenTask, ...]:
+    """Give tasks the conditions, the code and the zone of their workflow."""
+    if awaits := read_awaits(header.awaits, (), problems):
+        tasks = tuple(_awaiting(task, awaits) for task in tasks)
+    if header.code is not None:
+        for job in (task for task in tasks if task.kind is Kind.JOB):
+            job.section["code"] = header.code.digest
+    if isinstance(header.schedule, dict) and isinstance(zone := header.schedule.get("zone"), str):
+        tasks = tuple(_in_zone(task, zone) for task in tasks)
+    return tasks
 
 
 def _awaiting(task: WrittenTask, awaits: list[Json]) -> WrittenTask:

@@ -188,6 +188,7 @@ def test_at_a_lost_site_the_tasks_are_named_whose_files_are_there() -> None:
 
 def test_a_grace_says_when_it_ends() -> None:
     row = task(state=State.READY, ready_at=NOW - timedelta(seconds=10), policy='{"grace_s":60}')
+    row.due_at = NOW + timedelta(seconds=50)
     assert "(it expires at 12:00:50 UTC)" in said(row, workers=[worker()])
 
 

@@ -26,7 +26,7 @@ async def test_a_definition_without_runs_leaves_by_the_owner_of_the_first_shard(
         await store.migrate(shards=4)
         unused = DefinitionRow("d", "w", "1", "{}", datetime.now(UTC))
         await store.transact(lambda tx: tx.write(Changes(definitions=[unused])))
-        await OldRuns(store, SystemClock(), lambda _: keeping).retire({shard: 1})
+        await OldRuns(store, SystemClock(), lambda _: keeping).retire({shard: 0})
         assert (await store.read(lambda tx: tx.runs.definition("d")) is not None) is stays
 
 
@@ -43,7 +43,7 @@ async def test_the_configuration_in_the_store_holds_before_gossip_has_told_it(
         unused = DefinitionRow("d", "w", "1", "{}", datetime.now(UTC))
         await store.transact(lambda tx: tx.write(Changes(definitions=[unused])))
         await store.transact(lambda tx: tx.configuration.set(name, value, datetime.now(UTC)))
-        await OldRuns(store, SystemClock(), keeping).retire({0: 1})
+        await OldRuns(store, SystemClock(), keeping).retire({0: 0})
         assert (await store.read(lambda tx: tx.runs.definition("d")) is not None) is stays
 
 
@@ -58,4 +58,4 @@ async def test_a_purge_stops_when_its_policy_is_corrected(tmp_path: Path, monkey
     keeping = partial(Keeping.of, Settings(keep_runs=timedelta(hours=1)), Archive(tmp_path, "one"))
     with memory_store() as store:
         await store.migrate(shards=4)
-        assert await OldRuns(store, SystemClock(), keeping).retire({0: 1}) == 500
+        assert await OldRuns(store, SystemClock(), keeping).retire({0: 0}) == 500

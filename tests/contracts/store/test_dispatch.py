@@ -1,0 +1,80 @@
+"""The rows of the dispatcher."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from databases import DAY, NOW, RUN, Open, run_row
+from warrener.dispatch.datasets import Announcement, announce
+from warrener.dispatch.journal import Journal, turn_at
+from warrener.rules.ordering import NEVER
+from warrener.store import Changes, Store, Transaction
+from warrener.store.dispatch import ANY, LOAN, InterestRow, LoanRow, Memo, WaitRow, Wakeup
+
+
+def turn(work: Callable[[Journal], Any], tx: Transaction) -> Any:
+    with turn_at(tx, NOW) as journal:
+        return work(journal)
+
+
+async def test_no_offset_is_overtaken(store: Store, opened: Open) -> None:
+    async def write(other: Store) -> None:
+        for _ in range(10):
+            await other.transact(partial(turn, lambda journal: announce(journal, "p", [Announcement("a/1", "me")])))
+
+    seen = [0]
+    async with asyncio.TaskGroup() as tasks:
+        for _ in range(3):
+            tasks.create_task(write(opened()))
+        while seen[-1] < 30:
+            page, _ = await store.read(lambda tx: tx.dispatch.page("data:p/a", seen[-1], 7))
+            seen.extend(one.offset for one in page)
+            await asyncio.sleep(0)
+    newest = await store.read(lambda tx: tx.dispatch.newest([("data:p/a", "1"), ("data:p/a", "2")]))
+    assert (seen, [one.version for one in newest.values()]) == ([*range(31)], [30])
+
+
+async def test_news_wakes_only_those_with_an_interest_and_loans_add_up(store: Store) -> None:
+    waits = [
+        WaitRow(key, RUN, n, RUN, "p", "t", "[]", n, NEVER, 1.5, NOW, None) for n, key in enumerate([ANY, "a", "b"])
+    ]
+
+    def work(journal: Journal) -> None:
+        rows = journal.rows
+        rows.waits.put(*waits)
+        rows.interests.put(
+            *(InterestRow(*place, one.name) for one in waits for place in (("t", one.name), (LOAN, "r")))
+        )
+        assert (rows.waits.one("a"), rows.agenda(), rows.lent(["r", "s"])) == (waits[1], {}, {"r": (2, NEVER, 1.5)})
+        rows.loans.put(LoanRow(RUN, 0, NOW, 9))
+        rows.wake([("t", "a"), ("u", ANY)], NOW)
+        assert ({one.name for one in rows.waits.due(NOW, 9)}, rows.lent(["r"])) == ({ANY, "a"}, {"r": (2, NOW, 9)})
+        rows.interests.drop([("t", "a", "a")])
+        rows.interests.drop_all(wait="b")
+        assert (rows.interests.count(9, topic="t"), rows.waits.count(2, is_open=True)) == (1, 2)
+
+    await store.transact(partial(turn, work))
+
+
+async def test_memos_keep_their_order_and_wakeups_their_shards(store: Store) -> None:
+    memos = [Memo(0, "made", str(n), "x" * 400_000, NOW) for n in range(3)]
+    changes = Changes(memos=memos, wakeups=[Wakeup(0, shard, RUN, 0, "t", "met", "", "[]") for shard in (1, 2)])
+    await store.apply(lambda _: (None, changes))
+    await store.apply(lambda tx: (None, Changes(woken=[one.id for one in tx.dispatch.wakeups_of([1], 9)])))
+    (first, are_all), left = await store.read(lambda tx: (tx.dispatch.first_memos(9), tx.dispatch.wakeups.find(9)))
+    assert ([one.subject for one in first], are_all, [one.shard for one in left]) == (["0", "1"], False, [2])
+
+
+async def test_a_run_has_its_logical_time_or_else_that_of_its_acceptance(store: Store) -> None:
+    runs = [
+        run_row("a"),
+        run_row("b", logical_time=NOW - DAY),
+        run_row("c", logical_time=NOW + DAY),
+        run_row("d", project="x"),
+    ]
+    await store.transact(lambda tx: tx.write(Changes(new_runs=runs)))
+    found = await store.read(lambda tx: tx.dispatch.runs_between("default/w", NOW - DAY, NOW + DAY, 9))
+    assert [one.run for one in found] == [run.id for run in runs[:2]]
