@@ -26,8 +26,15 @@ from .transfer import transfer
 
 SITE = "site"
 TASKS = {"waiting": 100_000, "large": 100_000, "facebook": 10_000, "submit": 3_000, "jobs": 1_000, SITE: 10_000}
-TASKS |= {"schedules": 10_000}
-SECONDS = {"schedules": 400.0, "facebook": 60.0, "ramp": 30.0, "steady": 60.0}
+TASKS |= {"schedules": 10_000, "dailies": 1_000_000, "announcements": 1_000_000, "fanout": 100_000}
+SECONDS = {
+    "schedules": 400.0,
+    "dailies": 600.0,
+    "announcements": 1_200.0,
+    "facebook": 60.0,
+    "ramp": 30.0,
+    "steady": 60.0,
+}
 
 MAKESPAN = "makespan"
 _MAKESPAN = "Replays of executions in WfFormat, against list scheduling without overhead; a line for each FILE."

@@ -12,6 +12,7 @@ from trials.bench.sharing import blocked, limited, owners
 from warrener.ids import RunId
 from warrener.messages.submissions import RunRequest
 
+from .events import announcements, fanout, ingest, subscribed
 from .facebook import facebook
 from .flood import flood
 from .jobs import jobs, steady
@@ -19,7 +20,7 @@ from .large import large
 from .places import Place, calls
 from .ramp import ramp
 from .schedulers import schedulers
-from .schedules import schedules
+from .schedules import dailies, schedules
 from .urgent import urgent
 from .waiting import waiting
 
@@ -29,7 +30,7 @@ A_RUN = 100
 _SUBMITTING = 20
 
 
-async def throughput(place: Place, tasks: int) -> dict[str, float]:
+async def throughput(place: Place, tasks: int, name: str = "throughput") -> dict[str, float]:
     """No-op calls, from the first submission to the last result in the store."""
     workflow = calls("noop", A_RUN)
     runs: set[RunId] = set()
@@ -41,7 +42,7 @@ async def throughput(place: Place, tasks: int) -> dict[str, float]:
             assert answer.run is not None, answer.problems
             runs.add(answer.run)
 
-    keys = [f"throughput-{number}" for number in range(tasks // A_RUN)]
+    keys = [f"{name}-{number}" for number in range(tasks // A_RUN)]
     async with asyncio.TaskGroup() as group:
         for first in range(_SUBMITTING):
             group.create_task(submit(keys[first::_SUBMITTING]))
@@ -54,6 +55,15 @@ async def throughput(place: Place, tasks: int) -> dict[str, float]:
         "rss_mib": round(place.rss_mib()),
         **{f"{who}_ms_per_1000": round((spent - cpu_by[who]) / number * 1e6) for who, spent in place.cpu_by().items()},
     }
+
+
+async def watched(place: Place, tasks: int) -> dict[str, float]:
+    """The throughput with one subscription over all events, against that without."""
+    await throughput(place, tasks // 4, "warm")
+    plain = (await throughput(place, tasks))["tasks_per_s"]
+    async with subscribed(place):
+        figures = await throughput(place, tasks, "watched")
+    return figures | {"ratio": round(figures["tasks_per_s"] / plain, 2)}
 
 
 async def latency(place: Place, tasks: int) -> dict[str, float]:
@@ -147,6 +157,7 @@ Measure = Callable[[Place, int], Awaitable[Mapping[str, object]]]
 MEASURES: dict[str, Measure] = {measure.__name__: measure for measure in (throughput, latency, chain, fan, schedulers)}
 MEASURES |= {"map": items, "branches": branches, "urgent": urgent, "waiting": waiting, "flood": flood, "large": large}
 MEASURES |= {"jobs": jobs, "owners": owners, "limited": limited, "blocked": blocked, "schedules": schedules}
+MEASURES |= {measure.__name__: measure for measure in (dailies, ingest, announcements, fanout, watched)}
 
 Timed = Callable[[Place, int, float], Awaitable[Mapping[str, object]]]
 TIMED: dict[str, Timed] = {"facebook": facebook, "ramp": ramp, "steady": steady}

@@ -86,7 +86,7 @@ async def _submitters(place: Place, way: Way) -> AsyncIterator[list[Submit]]:
     if way.by == "amqp":
         yield [_by_amqp(place)] * way.clients
         return
-    async with _gateway(place) as address, AsyncExitStack() as stack:
+    async with with_gateway(place) as address, AsyncExitStack() as stack:
         if way.plain:
             plain = [await stack.enter_async_context(_connected(address)) for _ in range(way.clients)]
             yield plain
@@ -96,7 +96,7 @@ async def _submitters(place: Place, way: Way) -> AsyncIterator[list[Submit]]:
 
 
 @asynccontextmanager
-async def _gateway(place: Place) -> AsyncIterator[str]:
+async def with_gateway(place: Place) -> AsyncIterator[str]:
     """Run a gateway in the deployment; lend its address once it takes submissions."""
     address = place.settings.listen_url
     async with AsyncExitStack() as stack:
