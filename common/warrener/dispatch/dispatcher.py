@@ -28,7 +28,7 @@ from warrener.store.dispatch import WakeReason
 
 log = structlog.get_logger(__name__)
 
-_AT_ONCE = {"memos": 500, "waits": 1_000, "consumers": 1, "datasets": 100, "results": 200, "entries": 100}
+_AT_ONCE = {"memos": 500, "waits": 300, "consumers": 1, "datasets": 100, "results": 200, "entries": 100}
 _ASIDE = _SEEN_FOR = timedelta(minutes=1)
 _GATHER = timedelta(seconds=0.5)
 _UPKEEP = {"datasets": tell_stale, "results": drop_old_results, "entries": drop_old_entries}

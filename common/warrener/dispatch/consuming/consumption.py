@@ -99,8 +99,8 @@ class Consumption:
             entries = sorted(one for page, _ in pages for one in page if one.offset <= min(ends, default=one.offset))
         read = self._read_all(entries, may_stop=True)
         if "expire" in self._rule:
-            keys = (one.key for one in self._read.values() if one is not None and one.key)
-            self._firsts = {one.key: one for one in rows.uptakes.among("key", keys, consumer=name)}
+            keys = {self._stored_key(one.key): one.key for one in self._read.values() if one is not None and one.key}
+            self._firsts = {keys[one.key]: one for one in rows.uptakes.among("key", keys)}
         return entries[:read], not ends and read == len(entries)
 
     def _read_all(self, entries: Iterable[EntryRow], *, may_stop: bool = False) -> int:
@@ -229,6 +229,10 @@ class Consumption:
             if len(self._recent[name]) > self._rule[name]["max"]:
                 self._recent[name].popleft()
 
+    def _stored_key(self, key: str | None) -> str | None:
+        """Return a key as one for all consumers, so that only one index can find it."""
+        return key and f"{self._row.name} {key}"
+
     def _supersede(self, old: Iterable[ReadEntry], new: ReadEntry) -> None:
         self._decide(old, Uptake.SUPERSEDED, f"by {new.entry.offset}")
 
@@ -236,7 +240,15 @@ class Consumption:
         counts = "expire" in self._rule and outcome in (Uptake.HELD, Uptake.TAKEN, Uptake.SUPERSEDED)
         for one in some:
             offset, key = one.entry.offset, one.key if counts else None
-            row = UptakeRow(self._row.name, offset, outcome, one.entry.at, key, one_line(detail, _LONGEST_DETAIL), run)
+            row = UptakeRow(
+                self._row.name,
+                offset,
+                outcome,
+                one.entry.at,
+                self._stored_key(key),
+                one_line(detail, _LONGEST_DETAIL),
+                run,
+            )
             self._uptakes[offset] = row
             if key is not None and outcome is Uptake.HELD:
                 self._firsts[key] = row

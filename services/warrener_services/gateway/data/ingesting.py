@@ -81,9 +81,9 @@ def _append(name: str, events: Sequence[RawEvent], backlog: int, journal: Journa
     if first - after >= backlog and journal.rows.entries.count(backlog, after=after, topic=name) >= backlog:
         says = f"{name_in(name)} is {backlog:,} events behind, its backlog; nothing was stored. See `warrener sources`"
         raise Overloaded(says, retry_after_s=_AGAIN_S)
-    keys = [short_digest(one.id) if one.id else "" for one in events]
+    keys = [short_digest(f"{name} {one.id}") if one.id else "" for one in events]
     there, offsets = (
-        {one.key: one.offset for one in journal.rows.entries.among("key", filter(None, keys), topic=name)},
+        {one.key: one.offset for one in journal.rows.entries.among("key", filter(None, keys))},
         [],
     )
     for key, one in zip(keys, events, strict=True):

@@ -21,7 +21,7 @@ from .flow.damaged import fail_damaged
 from .flow.successors import stand_in_line
 from .reports import fail
 
-_AT_ONCE = 500
+_AT_ONCE = 200
 
 
 def heed_wakeups(tick: Tick) -> None:

@@ -14,7 +14,7 @@ _TYPES: dict[str, Any] = {"": sa.Text(), "int": sa.BigInteger(), "float": sa.Dou
 _TABLES = {
     "memos": (1, "id:int about subject body at:int", []),
     "wakeups": (1, "id:int shard:int run n:int ticket reason says value", []),
-    "entries": (1, "offset:int topic key body at:int due_at:int", ["due_at", "topic key offset", "topic offset"]),
+    "entries": (1, "offset:int topic key body at:int due_at:int", ["due_at", "key topic offset", "topic offset"]),
     "datasets": (1, "topic project versions:int newest_at:int? fresh_s:float? due_at:int?", ["due_at"]),
     "versions": (
         1,
@@ -31,11 +31,7 @@ _TABLES = {
         "name sort project owner rule offset:int due_at:int? paused_at:int? last_run? blocked counts recent",
         ["due_at"],
     ),
-    "uptakes": (
-        2,
-        "consumer offset:int outcome at:int key? detail run?",
-        ["consumer key", "consumer outcome offset", "offset"],
-    ),
+    "uptakes": (2, "consumer offset:int outcome at:int key? detail run?", ["consumer outcome offset", "key", "offset"]),
     "gatherings": (2, "consumer key offsets size:int at:int due_at:int?", ["consumer due_at"]),
     "waits": (
         1,

@@ -15,6 +15,7 @@ from sqlalchemy import (
     Integer,
     Select,
     Table,
+    any_,
     bindparam,
     delete,
     func,
@@ -92,6 +93,9 @@ def _keys_of(table: Table) -> _Names:
 def is_among(table: Table, dialect: str, columns: _Names) -> tuple[ColumnElement[bool], Rows]:
     """Return the condition that some columns have the values of one of the given rows."""
     given = Rows(dialect, {name: table.c[name].type for name in columns})
+    if dialect == "postgresql" and len(columns) == 1:  # no join, which a planner could turn round
+        column = table.c[columns[0]]
+        return column == any_(bindparam(f"rows_{column.name}", type_=postgresql.ARRAY(column.type))), given
     ours = tuple_(*table.c[columns]) if len(columns) > 1 else table.c[columns[0]]
     return ours.in_(select(*given.table.c)), given
 
