@@ -26,7 +26,22 @@ from warrener.values.problems import in_words
 
 _PREFIX = "WARRENER_"
 _OTHER_VARIABLES = frozenset(
-    f"{_PREFIX}{name}" for name in ("CRASH_AT", "RUN", "TASK", "ATTEMPT", "OUTPUT", "FUNCTION", "SIMULATIONS")
+    f"{_PREFIX}{name}"
+    for name in (
+        "CRASH_AT",
+        "RUN",
+        "TASK",
+        "ATTEMPT",
+        "OUTPUT",
+        "FUNCTION",
+        "SIMULATIONS",
+        "DEFER_TOKEN",
+        "CACHED",
+        "PROGRESS",
+        "LAST_PROGRESS",
+        "CHECKPOINT",
+        "RESUME",
+    )
 )
 """Our variables that are no settings: for tests, for logs, and for jobs and isolated functions."""
 

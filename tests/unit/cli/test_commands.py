@@ -20,6 +20,8 @@ from warrener_services.cli.__main__ import app
 WITHOUT_JSON = {
     "rescue": "it prints the file, which is JSON",
     "up": "a program",
+    "defer": "prints only a token",
+    "subscriptions events": "prints lines of JSON anyway",
     "serve": "a program",
     "archive show": "prints lines of JSON anyway",
     "archive export": "prints lines of JSON anyway",

@@ -763,7 +763,7 @@ def test_the_growth_of_the_defaults_is_for_tasks_that_have_what_grows():
 @pytest.mark.parametrize(
     ("fields", "says"),
     [
-        *(({word: True}, f"'{word}' is not built yet") for word in ("gang", "preemptible", "awaits", "cache")),
+        *(({word: True}, f"'{word}' is not built yet") for word in ("gang", "preemptible")),
         ({"job": {"argv": ["x"], "resources": {"memory": "auto"}}}, "memory: 'auto' is not built yet"),
         ({"hold": True}, "waits for a person has approve: true"),
     ],

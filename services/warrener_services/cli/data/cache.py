@@ -9,7 +9,7 @@ import typer
 from warrener.errors import Refused
 from warrener_services.cli.options import AsJson
 
-from .options import InProject, add_group, all_pages
+from .options import InProject, add_group, all_pages, tell
 
 _EPILOG = """\
 A task with [bold]cache: true[/bold] is done once for the same work; others wait for it, or get its result.
@@ -80,13 +80,11 @@ def invalidate(
     dataset: Annotated[str | None, typer.Option(help="Results of runs that have taken this partition.")] = None,
     version: Annotated[int | None, typer.Option(help="Its version; default: the newest.")] = None,
     project: InProject = None,
+    as_json: AsJson = False,
 ) -> None:
     """Drop the results that fit all given options."""
     from warrener.client.blocking import Client
     from warrener.rules.retries import read_duration
-    from warrener_services.cli.screen import (
-        say,
-    )
 
     try:
         age_s = None if older_than is None else read_duration(older_than).total_seconds()
@@ -96,4 +94,4 @@ def invalidate(
         done = client.invalidate(
             project=project, key=key, workflow=workflow, older_than_s=age_s, dataset=dataset, version=version
         )
-    say(f"Results dropped: {done.number:,}.")
+    tell(done, f"Results dropped: {done.number:,}.", as_json=as_json)

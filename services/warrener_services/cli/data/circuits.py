@@ -8,7 +8,7 @@ import typer
 
 from warrener_services.cli.options import AsJson
 
-from .options import Because, add_group
+from .options import Because, add_group, tell
 
 _EPILOG = """\
 A circuit opens after five faults of its target in a row. Its tasks wait, and spend no retry.
@@ -59,24 +59,19 @@ def list_circuits(*, as_json: AsJson = False) -> None:
     show_table(("CIRCUIT", "STATE", "FAULTS", "NEXT TRY", "WHY"), rows, right=["FAULTS"])
 
 
-def open_circuit(name: _Name, *, reason: Because = "") -> None:
+def open_circuit(name: _Name, *, reason: Because = "", as_json: AsJson = False) -> None:
     """Let the tasks of a target wait until you close it; running ones go on."""
     from warrener.client.blocking import Client
-    from warrener_services.cli.screen import (
-        say,
-    )
 
     with Client() as client:
-        client.steer_circuit(name, "open", reason=reason)
-    say(f"{name} is open until `warrener circuits close {name}`.")
+        done = client.steer_circuit(name, "open", reason=reason)
+    tell(done, f"{name} is open until `warrener circuits close {name}`.", as_json=as_json)
 
 
-def close(name: _Name) -> None:
+def close(name: _Name, *, as_json: AsJson = False) -> None:
     """Let the tasks of a target go on."""
     from warrener.client.blocking import Client
-    from warrener_services.cli.screen import (
-        say,
-    )
 
     with Client() as client:
-        say(f"{name} is closed." if client.steer_circuit(name, "close").number else f"{name} was not open.")
+        done = client.steer_circuit(name, "close")
+    tell(done, f"{name} is closed." if done.number else f"{name} was not open.", as_json=as_json)

@@ -10,7 +10,7 @@ import typer
 
 from warrener_services.cli.options import AsJson
 
-from .options import HowMany, InProject, add_group, all_pages
+from .options import HowMany, InProject, add_group, all_pages, tell
 
 if TYPE_CHECKING:
     from warrener.client.views.data import ConsumerSort, Steering
@@ -123,44 +123,58 @@ class _Consumers:
         ]
         show_table(("OFFSET", "CAME", "EVENT", "OUTCOME", "RUN, OR WHY"), rows, right=["OFFSET"])
 
-    def pause(self, name: _Name, *, project: InProject = None) -> None:
+    def pause(self, name: _Name, *, project: InProject = None, as_json: AsJson = False) -> None:
         """Let its events wait; it keeps its offset."""
-        self._steer(name, "pause", None, project, "{name} is paused; its events wait.")
+        self._steer(name, "pause", None, project, "{name} is paused; its events wait.", as_json=as_json)
 
-    def resume(self, name: _Name, *, project: InProject = None) -> None:
+    def resume(self, name: _Name, *, project: InProject = None, as_json: AsJson = False) -> None:
         """Go on behind its offset."""
-        self._steer(name, "resume", None, project, "{name} goes on.")
+        self._steer(name, "resume", None, project, "{name} goes on.", as_json=as_json)
 
-    def replay(self, name: _Name, offsets: _Offsets = None, *, project: InProject = None) -> None:
+    def replay(
+        self, name: _Name, offsets: _Offsets = None, *, project: InProject = None, as_json: AsJson = False
+    ) -> None:
         """Take dead letters again, by the present rule."""
-        self._steer(name, "replay", offsets, project, "Dead letters that {name} takes again: {number:,}.")
-
-    def discard(self, name: _Name, offsets: _Offsets = None, *, project: InProject = None) -> None:
-        """Give dead letters up."""
-        self._steer(name, "discard", offsets, project, "Dead letters that {name} has dropped: {number:,}.")
-
-    def _steer(self, name: str, what: Steering, offsets: Sequence[int] | None, project: str | None, says: str) -> None:
-        from warrener.client.blocking import Client
-        from warrener_services.cli.screen import (
-            say,
+        self._steer(
+            name, "replay", offsets, project, "Dead letters that {name} takes again: {number:,}.", as_json=as_json
         )
+
+    def discard(
+        self, name: _Name, offsets: _Offsets = None, *, project: InProject = None, as_json: AsJson = False
+    ) -> None:
+        """Give dead letters up."""
+        self._steer(
+            name, "discard", offsets, project, "Dead letters that {name} has dropped: {number:,}.", as_json=as_json
+        )
+
+    def _steer(
+        self,
+        name: str,
+        what: Steering,
+        offsets: Sequence[int] | None,
+        project: str | None,
+        says: str,
+        *,
+        as_json: AsJson = False,
+    ) -> None:
+        from warrener.client.blocking import Client
 
         with Client() as client:
             done = client.steer_consumer(self._sort, name, what, offsets=offsets or (), project=project)
-        say(says.format(name=name, number=done.number))
+        tell(done, says.format(name=name, number=done.number), as_json=as_json)
 
 
 def apply(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="Sources (YAML).")],
     *,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would change.")] = False,
+    as_json: AsJson = False,
 ) -> None:
     """Let the sources of a file hold; others stay as they are."""
     from warrener.client.blocking import Client
     from warrener.workflows.data.consumers import checked_sources
     from warrener.workflows.reading.admin_files import read_admin_file
     from warrener_services.cli.screen import (
-        say,
         say_aside,
     )
 
@@ -168,18 +182,14 @@ def apply(
         applied = client.apply_sources(read_admin_file(file, checked_sources), dry_run=dry_run)
     for warning in applied.warnings:
         say_aside(f"warning: {warning}")
-    say(
-        "\n".join([*applied.changes, "Nothing was changed." if dry_run or not applied.changes else "The sources hold."])
-    )
+    end = "Nothing was changed." if dry_run or not applied.changes else "The sources hold."
+    tell(applied, "\n".join([*applied.changes, end]), as_json=as_json)
 
 
-def remove(name: _Name) -> None:
+def remove(name: _Name, *, as_json: AsJson = False) -> None:
     """Remove a source that has decided on all of its events."""
     from warrener.client.blocking import Client
-    from warrener_services.cli.screen import (
-        say,
-    )
 
     with Client() as client:
-        client.remove_source(name)
-    say(f"{name} is removed.")
+        done = client.remove_source(name)
+    tell(done, f"{name} is removed.", as_json=as_json)

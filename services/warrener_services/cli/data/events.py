@@ -11,7 +11,7 @@ import typer
 
 from warrener.errors import Refused
 
-from .options import PANEL, InProject, json_of
+from .options import PANEL, InProject, json_of, tell
 
 _EPILOG = """\
 [bold]Examples[/bold]
@@ -46,12 +46,11 @@ def ingest(
     events: Annotated[
         list[str] | None, typer.Argument(metavar="[JSON]...", help="Default: each line of stdin.")
     ] = None,
+    *,
+    as_json: AsJson = False,
 ) -> None:
     """Store events for a source, which filters and maps them."""
     from warrener.client.blocking import Client
-    from warrener_services.cli.screen import (
-        say,
-    )
 
     stored = 0
     try:
@@ -61,7 +60,11 @@ def ingest(
             ):
                 stored += len(client.ingest(source, some).offsets)
     finally:
-        say(f"Events stored: {stored:,}." + f" `warrener sources history {source}` shows their fate." * bool(stored))
+        tell(
+            {"stored": stored},
+            f"Events stored: {stored:,}." + f" `warrener sources history {source}` shows their fate." * bool(stored),
+            as_json=as_json,
+        )
 
 
 def _batches(lines: Iterator[str]) -> Iterator[list[str]]:
@@ -81,16 +84,14 @@ def signal(
     *,
     key: Annotated[str | None, typer.Option(help="The key that tasks await.")] = None,
     project: InProject = None,
+    as_json: AsJson = False,
 ) -> None:
     """Give an event to the tasks that await it, now or within their look-back."""
     from warrener.client.blocking import Client
-    from warrener_services.cli.screen import (
-        say,
-    )
 
     with Client() as client:
         stored = client.signal(name, json_of(event, "the event"), key=key, project=project)
-    say(f"The event {name} is stored, with the offset {stored.offsets[0]}.")
+    tell(stored, f"The event {name} is stored, with the offset {stored.offsets[0]}.", as_json=as_json)
 
 
 def defer() -> None:
@@ -109,12 +110,11 @@ def complete(
     *,
     output: Annotated[str, typer.Option(metavar="JSON", help="The output of the task.")] = "null",
     error: Annotated[str | None, typer.Option(help="Let the try fail, with this message.")] = None,
+    as_json: AsJson = False,
 ) -> None:
     """End a deferred task."""
     from warrener.client.blocking import Client
-    from warrener_services.cli.screen import (
-        say,
-    )
 
     with Client() as client:
-        say(_FATES[client.complete(token, json_of(output, "--output"), error=error).fate])
+        answer = client.complete(token, json_of(output, "--output"), error=error)
+    tell(answer, _FATES[answer.fate], as_json=as_json)

@@ -48,3 +48,10 @@ def all_pages(page: Callable[[str], Sequence[T]], name: Callable[[T], str]) -> l
     while more := page(name(found[-1]) if found else ""):
         found += more
     return found
+
+
+def tell(answer: Any, says: str, *, as_json: bool) -> None:
+    """Print an answer as a sentence, or as JSON."""
+    from warrener_services.cli.screen import say, say_json
+
+    say_json(answer) if as_json else say(says)

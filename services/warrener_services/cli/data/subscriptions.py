@@ -9,7 +9,7 @@ import typer
 
 from warrener_services.cli.options import AsJson
 
-from .options import InProject, add_group
+from .options import InProject, add_group, tell
 
 _EPILOG = """\
 A subscription keeps its events for a day, in one order. Without one, none is stored.
@@ -70,16 +70,14 @@ def add(
     secret: Annotated[str | None, typer.Option(help="secret://NAME of the gateway, which signs them.")] = None,
     amqp: Annotated[bool, typer.Option("--amqp", help="Publish them to the queue watch.PROJECT.NAME.")] = False,
     project: InProject = None,
+    as_json: AsJson = False,
 ) -> None:
     """Keep events from now on. For a subscription that is there, these options take the place of its own."""
     from warrener.client.blocking import Client
-    from warrener_services.cli.screen import (
-        say,
-    )
 
     lists = {"about": about, "workflows": workflow, "owners": owner, "states": state, "datasets": dataset}
     with Client() as client:
-        client.subscribe(
+        done = client.subscribe(
             name,
             project=project,
             webhook=webhook,
@@ -87,19 +85,16 @@ def add(
             amqp=amqp,
             **{at: some or [] for at, some in lists.items()},
         )
-    say(f"{name} keeps its events; `warrener subscriptions events {name} --follow` shows them.")
+    tell(done, f"{name} keeps its events; `warrener subscriptions events {name} --follow` shows them.", as_json=as_json)
 
 
-def remove(name: _Name, *, project: InProject = None) -> None:
+def remove(name: _Name, *, project: InProject = None, as_json: AsJson = False) -> None:
     """End a subscription."""
     from warrener.client.blocking import Client
-    from warrener_services.cli.screen import (
-        say,
-    )
 
     with Client() as client:
-        client.unsubscribe(name, project=project)
-    say(f"{name} is removed.")
+        done = client.unsubscribe(name, project=project)
+    tell(done, f"{name} is removed.", as_json=as_json)
 
 
 def events(

@@ -98,6 +98,7 @@ def rounds_over(store: Any, inlet: _Inlet, news: asyncio.Event) -> Any:
         load=load,
         grow=lambda _: None,
         ask=lambda: None,
+        dispatch=lambda: None,
     )
 
 
