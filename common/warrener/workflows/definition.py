@@ -103,10 +103,13 @@ class Definition:
     _tasks: tuple[ParsedTask, ...] = field(repr=False)
 
     @classmethod
-    def parse(cls, definition: Mapping[str, Json], *, place: Callable[[Path], str] = dotted) -> Definition:
+    def parse(
+        cls, definition: Mapping[str, Json], *, place: Callable[[Path], str] = dotted, converts: bool = True
+    ) -> Definition:
         """Check a definition of at most `fields.MAX_BYTES`; raises InvalidWorkflow with all its problems.
 
-        `place` writes the place of a problem; by default `tasks.plot.job.argv[2]`.
+        `place` writes the place of a problem; by default `tasks.plot.job.argv[2]`. `converts`: whether the
+        converters of this host are put in; never for a definition that has grown from a stored one.
         """
         if not isinstance(definition, Mapping):
             raise InvalidWorkflow([f"a workflow is a mapping with workflow: and tasks:, not {show(definition)}"])
@@ -114,6 +117,12 @@ class Definition:
         if problems:
             raise InvalidWorkflow(sentences(problems, place))
         text = in_letters(dict(definition))
+        if converts and '"framework"' in text and not fields.too_large(text):
+            from warrener.workflows.data.conversions import with_converters
+
+            text = in_letters(definition := with_converters(json.loads(text), problems))
+            if problems:
+                raise InvalidWorkflow(sentences(problems, place))
         if says := fields.too_large(text):
             raise InvalidWorkflow([f"{place(())}: {says}"])
         if definition.get("workflows") and (length := len(compact(dict(definition)))) > _CACHED_TEXT:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from warrener.rules.retries import COUNTED
-from warrener.workflows.data.schema import OF_TASKS, OF_WORKFLOWS
+from warrener.workflows.data.schema import OF_FRAMEWORKS, OF_TASKS, OF_WORKFLOWS
 from warrener.workflows.resources import OPTIONS
 from warrener.workflows.sections import PROGRAM_NAME
 
@@ -165,6 +165,7 @@ _SECTIONS: Schema = {name: {"$ref": f"#/$defs/{name}"} for name in ("env", "stag
     "workflow": _text(
         "The workflow that it runs: one of workflows: at the top. Its parameters are beside it, in params."
     ),
+    "framework": OF_FRAMEWORKS,
 }
 
 _TASK: Schema = {

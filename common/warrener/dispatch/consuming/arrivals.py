@@ -9,6 +9,7 @@ from typing import NamedTuple
 from pydantic_core import from_json
 
 from warrener.errors import Cause, TaskFailed
+from warrener.framework.registry import adapter_of, blaming
 from warrener.rules.data.partitions import fits, grade
 from warrener.store.dispatch import EntryRow, Uptake
 from warrener.values.json_text import Json
@@ -58,6 +59,10 @@ def read_entry(rule: Mapping[str, Json], entry: EntryRow, work: Effort) -> ReadE
         with placed("filter"):
             if "filter" in rule and not truth(rule["filter"], names, budget):
                 return found._replace(outcome=Uptake.FILTERED)
+        if framework := rule.get("map", {}).get("framework"):
+            with blaming(f"the filter of {framework}"):
+                if not adapter_of(framework).filter(names["event"], names["headers"]):
+                    return found._replace(outcome=Uptake.FILTERED)
         groups = (_key(rule[name], names, budget, f"{name}.key") for name in ("batch", "debounce") if name in rule)
         key = _key(rule, names, budget, "key") or found.key
         return found._replace(names=names, key=key, group=next(groups, "") or "")

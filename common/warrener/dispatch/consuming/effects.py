@@ -1,4 +1,4 @@
-"""The effects of the entries that a consumer takes: a run, an announcement or a signal."""
+"""The effects of the entries that a consumer takes: a run, an announcement, a signal, or the end of a job."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import cached_property
+from itertools import islice
 from random import Random
 
 from warrener.dispatch.consuming.arrivals import ReadEntry
@@ -13,6 +14,8 @@ from warrener.dispatch.datasets import Announcement, announce
 from warrener.dispatch.journal import Journal
 from warrener.dispatch.topics import name_in, topic
 from warrener.errors import Cause, InvalidWorkflow, TaskFailed
+from warrener.framework import DataAnnounced, JobEnded
+from warrener.framework.registry import adapter_of, blaming
 from warrener.ids import RunId, new_token
 from warrener.messages.submissions import RunRequest
 from warrener.runs import FINAL, RunState
@@ -31,7 +34,8 @@ from warrener.workflows.templates.filters import Budget
 from warrener.workflows.templates.templates import compile_template, render
 
 BEHIND = "its last run is not taken up yet"
-_A_RUN = 500_000
+_A_RUN, _A_NOTIFICATION = 500_000, 50_000
+_MOST_NOTIFICATIONS = 1_000
 
 
 @dataclass(slots=True)
@@ -84,6 +88,8 @@ class ConsumerEffects:
                 self._announced.append(
                     Announcement(by=by, **product_of(fields["announce"], names, budget, "map.announce"))
                 )
+            elif "framework" in fields:
+                self._notify(fields["framework"], names["events"])
             else:
                 with placed("map.key"):
                     key = text_of(compile_template(fields["key"]), names, budget, "key") if "key" in fields else ""
@@ -99,6 +105,19 @@ class ConsumerEffects:
         journal.rows.reads.put(*self._reads, keep=True)
         if self._announced:
             announce(journal, self._consumer.project, self._announced)
+
+    def _notify(self, framework: str, events: Sequence[Json]) -> None:
+        """End the jobs, and announce the data, of which an adapter reads in events."""
+        journal, jobs = self._journal, topic("jobs", self._consumer.project, framework)
+        found = [one for event in events for one in _notifications(framework, event)]
+        journal.work += _A_NOTIFICATION * len(found)
+        for one in found:
+            if isinstance(one, JobEnded):
+                journal.append(jobs, one.id, compact({"output": one.output, "error": one.error}))
+                journal.news.add((jobs, one.id))
+            else:
+                by = f"source {name_in(self._consumer.name)}"
+                self._announced.append(Announcement(one.dataset, by, one.digest, one.uri))
 
     def _request(self, names: Mapping[str, Json], budget: Budget, offset: int) -> RunRequest:
         problems: list[Problem] = []
@@ -146,6 +165,14 @@ class ConsumerEffects:
         row = tx.schedules.load([name]).get(name)
         text = None if row is None or row.deployed.digest is None else tx.runs.definition(row.deployed.digest)
         return None if row is None or text is None else (row.deployed.owner, Definition.accepted(text))
+
+
+def _notifications(framework: str, event: Json) -> list[JobEnded | DataAnnounced]:
+    with blaming(f"the notifications of {framework}"):
+        found = [*islice(adapter_of(framework).notifications(event), _MOST_NOTIFICATIONS + 1)]
+        if len(found) > _MOST_NOTIFICATIONS or not all(isinstance(one, (JobEnded, DataAnnounced)) for one in found):
+            raise ValueError(f"expected at most {_MOST_NOTIFICATIONS:,}, each a JobEnded or a DataAnnounced")
+    return found
 
 
 def signal(journal: Journal, project: str, name: str, key: str, event: Json) -> int:

@@ -8,6 +8,7 @@ from pydantic import BaseModel
 
 from warrener.workflows.data.awaits import CONDITIONS
 from warrener.workflows.data.consumers import DatasetFields, TriggerFields
+from warrener.workflows.data.frameworks import FrameworkFields
 from warrener.workflows.data.reading import CacheFields, DeferFields, Product
 
 
@@ -28,6 +29,7 @@ def _one_or_more(one: dict[str, Any], says: str) -> dict[str, Any]:
 _AWAITS = _one_or_more(
     {"anyOf": [*map(_fields, CONDITIONS.values())]}, "Runs, data, events, files and URLs to wait for."
 )
+OF_FRAMEWORKS = _fields(FrameworkFields)
 OF_TASKS = {
     "awaits": _AWAITS,
     "produces": _one_or_more(_fields(Product, "string"), "The partitions that it announces when it succeeds."),

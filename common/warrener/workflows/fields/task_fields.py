@@ -18,6 +18,7 @@ from warrener.rules.retries import Duration, PositiveDuration, Retry
 from warrener.rules.time.deadlines import check_wall_time
 from warrener.values.json_text import Json
 from warrener.values.problems import Path, printable, show
+from warrener.workflows.data.frameworks import FRAMEWORK, TOKEN_ARGUMENT
 from warrener.workflows.fields.chains import Behind
 from warrener.workflows.fields.for_each import ForEachFields
 from warrener.workflows.fields.needs import Needed
@@ -169,6 +170,7 @@ class TaskFields(Defaults):
     stage: Any = None
     job: Any = None
     call: Any = None
+    framework: Any = None
     switch: Any = None
     workflow: Any = None
     params: dict[str, Any] | None = None
@@ -211,4 +213,5 @@ class WrittenTask:
 
     @property
     def path(self) -> Path:
-        return "tasks", self.name, self.kind.value
+        args = self.section.get("args")
+        return "tasks", self.name, FRAMEWORK if isinstance(args, dict) and TOKEN_ARGUMENT in args else self.kind.value

@@ -14,6 +14,7 @@ from warrener.rules.joins import EACH, Join
 from warrener.rules.limits import written
 from warrener.values.json_text import Json
 from warrener.values.problems import ENOUGH, Path, Problem, meant, printable, show
+from warrener.workflows.data.frameworks import FRAMEWORK, as_call
 from warrener.workflows.data.reading import read_data, with_data
 from warrener.workflows.fields.chains import First, behind
 from warrener.workflows.fields.checks import NameRule, check_fields, check_name, without_not_built
@@ -29,7 +30,7 @@ _TASK_NAME = NameRule(
     re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9_-]{0,126}[A-Za-z0-9])?"),
     "a task's name has 1 to 128 letters, digits, - and _, and begins and ends with a letter or digit",
 )
-_KINDS = tuple(kind.value for kind in Kind if kind is not Kind.APPROVE)
+_KINDS = (*(kind.value for kind in Kind if kind is not Kind.APPROVE), FRAMEWORK)
 _ONCE = {Kind.SWITCH: "a switch chooses", Kind.APPROVE: "a person is asked"}
 _FAILURES = ("failed", "done")
 _MOST_COMPARED = 10
@@ -133,6 +134,17 @@ class TaskReader:
             fields = {**fields, kind.value: {"name": fields[kind], "params": fields.get("params") or {}}}
         elif "params" in fields:
             self.problems.append(Problem((*path, "params"), "only a task with workflow: has parameters"))
+        if kind is Kind.CALL and FRAMEWORK in fields:
+            call = as_call(fields, None if task is None else _seconds(task.timeout), path, self.problems)
+            if call is None or task is None:
+                return None
+            fields, task = call, task.model_copy(update={"timeout": None})  # it is that of the job, not of the launch
+        return self._with_section(name, task, kind, fields)
+
+    def _with_section(
+        self, name: str, task: TaskFields | None, kind: Kind | None, fields: Mapping[str, Json]
+    ) -> WrittenTask | None:
+        path: Path = ("tasks", name)
         sections = SectionReader(self.written, self.problems)
         section = sections.read(kind, fields[kind], (*path, kind.value)) if kind else None
         if task is None or kind is None or section is None:
@@ -183,7 +195,7 @@ class TaskReader:
     def _kind(self, fields: Mapping[str, Json], path: Path) -> Kind | None:
         found = [name for name in _KINDS if name in fields]
         if len(found) == 1:
-            return Kind(found[0])
+            return Kind.CALL if found[0] == FRAMEWORK else Kind(found[0])
         has = f"has {' and '.join(found)}" if found else "does not say what it does"
         if not found and "approve" in fields:
             has += "; say approve on the task that has to wait, or ask for values with approve: {fields: …}"

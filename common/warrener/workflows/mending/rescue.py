@@ -46,9 +46,9 @@ def rescued(definition: Definition, rescue: Mapping[str, Json], planned: Callabl
     outputs = {name: one.get("output") for name, one in rescue["tasks"].items()}
     try:
         # Digests and files tell which tasks are done only once all are there. The others add theirs anew.
-        whole = Definition.parse(with_all_added(definition.definition, outputs))
+        whole = Definition.parse(with_all_added(definition.definition, outputs), converts=False)
         done = still_done(planned(whole), rescue, has_added=True)
-        grown = Definition.parse(with_all_added(definition.definition, done))
+        grown = Definition.parse(with_all_added(definition.definition, done), converts=False)
         return Rescued(grown, planned(grown), done)
     except InvalidWorkflow:
         return plain

@@ -45,8 +45,8 @@ class Edge(NamedTuple):
 class Task:
     """One task.
 
-    It has exactly one of `env`, `stage`, `job`, `call`, `switch` and `workflow`, or asks a person by `approve`. The
-    other fields are those of YAML, None if they are left out.
+    It has exactly one of `env`, `stage`, `job`, `call`, `framework`, `switch` and `workflow`, or asks a person by
+    `approve`. The other fields are those of YAML, None if they are left out.
 
     Durations may be timedeltas, `needs` and a job's `environment` tasks or names. A need may have a condition:
     `needs=[fetch.failed]`, `needs=[kind.case("large")]`.
@@ -58,6 +58,7 @@ class Task:
     stage: Iterable[Mapping[str, Any]] | None = None
     job: Mapping[str, Any] | None = None
     call: Mapping[str, Any] | None = None
+    framework: Mapping[str, Any] | None = None
     switch: Mapping[str, Any] | None = None
     workflow: Workflow | str | None = None
     params: Mapping[str, Any] | None = None
@@ -166,6 +167,7 @@ _FIELDS = (
     "cleanup", "undo", "abort_on", "decides", "group", "priority", "weight", "timeout", "lease", "grace", "deadline",
     "expect", "retry", "on_lost", "on_site_lost", "limits", "site", "requires", "prefer", "spread", "together",
     "grace_from", "deadline_at", "added_by", "env", "stage", "job", "call", "switch", "workflow", "params",
+    "framework", "awaits", "produces", "cache", "defer",
 )  # fmt: skip
 
 

@@ -33,7 +33,7 @@ def add_tasks(tick: Tick, row: TaskRow, output: str) -> str:
     except ValueError as error:  # a damaged row
         return f"its run can take no further tasks: {error}"
     try:
-        definition = Definition.parse(with_added(json.loads(text), row.name, json.loads(output)))
+        definition = Definition.parse(with_added(json.loads(text), row.name, json.loads(output)), converts=False)
         tick.runs.define(definition)
         revise(tick, run, course, {"digest": definition.digest})
     except (InvalidWorkflow, Unfit) as error:
@@ -48,7 +48,9 @@ def grown_by(tick: Tick, run: RunRow, row: TaskRow, output: Json) -> dict[str, s
         return None
     refuse_large(run)
     try:
-        grown = Definition.parse(with_added(json.loads(text), row.name, output if has_tasks(output) else {"tasks": {}}))
+        grown = Definition.parse(
+            with_added(json.loads(text), row.name, output if has_tasks(output) else {"tasks": {}}), converts=False
+        )
     except InvalidWorkflow as error:
         raise Unfit(f"this output of {row.name} adds no right tasks: {error}") from error
     tick.runs.define(grown)
