@@ -58,6 +58,8 @@ class SiteSettings(CommonSettings):
     """The builder of environments; `auto`: uv if it is there, otherwise `python -m venv` and pip, which is slower."""
     secrets: OptionalPath = None
     """The folder of secrets, a file each; `secret://name` reads it at launch. Default `<state>/secrets`."""
+    frameworks: OptionalPath = None
+    """The file with the frameworks that `warrener serve frameworks` and `warrener up` serve. Default: none."""
     cgroup: str = Field(default="", max_length=1_000, pattern=r"^[A-Za-z0-9_@:./-]*$")
     """The control group, such as `/warrener`, below which each job gets one of its own. It holds the job to its
     `resources`. Unset: the group that systemd leaves to this worker (`Delegate=yes`, `DelegateSubgroup=programs`), or

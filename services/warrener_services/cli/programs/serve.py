@@ -28,6 +28,7 @@ class Service(StrEnum):
     AGENT = "agent"
     WORKER = "worker"
     ELASTIC = "elastic"
+    FRAMEWORKS = "frameworks"
 
 
 _UP = """\
@@ -46,9 +47,10 @@ _SERVE = """\
   WARRENER_SITE=cluster-a WARRENER_SLOTS=32 warrener serve job_submission
   WARRENER_SLOTS=16 warrener serve worker --kinds env:1-4,stage,job:2
   WARRENER_ELASTIC=elastic.yaml warrener serve elastic
+  WARRENER_FRAMEWORKS=frameworks.yaml warrener serve frameworks
 
 `worker` serves several kinds in one process, whose slots move to where the backlog is; `job:2-8` bounds what jobs have.
-`elastic` starts and stops workers by rules.
+`elastic` starts and stops workers by rules. `frameworks` hands jobs to other systems.
 
 Start as many of each as you like, in any order. SIGTERM or Ctrl-C stops one as planned; a second one at once.
 """

@@ -26,8 +26,10 @@ from warrener.runtime.serve import serve
 from warrener.runtime.watched import watched
 from warrener.settings import Settings
 from warrener.worker.functions.worker import Worker
-from warrener.worker.program import site_of
+from warrener.worker.program import run_worker, site_of
 from warrener_services.cli.screen import say, say_aside
+from warrener_services.frameworks.performer import FrameworkPerformer
+from warrener_services.frameworks.served import load_frameworks
 
 from .apps import load_apps
 from .goodbyes import without_goodbye
@@ -42,14 +44,16 @@ _GREETING_WAITS_S = 15.0
 def run_together(app: Sequence[str], *, slots: int | None, state: Path | None, verbose: bool) -> int:
     """Run everything until Ctrl-C; return the exit code. Raises InvalidSettings."""
     settings = _settings(slots, state, verbose=verbose)
-    apps = load_apps(app)
+    apps, frameworks = load_apps(app), load_frameworks(settings)
+    for name in {one.app for one in apps} & {one.name for one in frameworks}:
+        raise InvalidSettings(f"WARRENER_FRAMEWORKS: {name} is also the name of an app; rename one of the two")
     with _alone(settings.state) as said_goodbye:
         if not said_goodbye:
             for line in without_goodbye(site_of(settings)):
                 say_aside(line)
         make_keys(settings.keys_folder)
         return serve(
-            lambda: _together(settings, apps),
+            lambda: _together(settings, apps, frameworks),
             name="warrener up",
             stop_timeout=settings.stop_timeout,
             level=settings.log,
@@ -118,7 +122,7 @@ def _write(file: TextIO, text: str) -> None:
     file.flush()
 
 
-async def _together(settings: Settings, apps: Sequence[Worker]) -> None:
+async def _together(settings: Settings, apps: Sequence[Worker], frameworks: Sequence[FrameworkPerformer]) -> None:
     """Run the programs. At the end the workers stop first, so that schedulers hear their last reports."""
     quiet = settings.model_copy(update={"health": OFF})  # all programs of a process share its health
     async with (
@@ -127,10 +131,11 @@ async def _together(settings: Settings, apps: Sequence[Worker]) -> None:
         asyncio.TaskGroup() as services,
     ):
         programs = [services.create_task(_run(name, quiet), name=name) for name in _SERVICES]
-        services.create_task(_greet(settings, apps))
+        services.create_task(_greet(settings, apps, [one.name for one in frameworks]))
         async with asyncio.TaskGroup() as workers:
             programs += [workers.create_task(_run(name, quiet), name=name) for name in _WORKERS]
             programs += [workers.create_task(app.serve(quiet), name=app.app) for app in apps]
+            programs += [workers.create_task(run_worker(quiet, None, one, apps=(one.name,))) for one in frameworks]
             try:
                 await asyncio.get_running_loop().create_future()
             except asyncio.CancelledError:
@@ -147,16 +152,16 @@ async def _run(service: str, settings: Settings) -> None:
 # ── the greeting ────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def _greet(settings: Settings, apps: Sequence[Worker]) -> None:
+async def _greet(settings: Settings, apps: Sequence[Worker], frameworks: Sequence[str]) -> None:
     """Say where the gateway listens and what to type next, once it works."""
-    expected = len(_WORKERS) + len(apps)
+    expected = len(_WORKERS) + len(apps) + len(frameworks)
     try:
         async with asyncio.timeout(_GREETING_WAITS_S), AsyncClient(settings.listen_url, token=settings.token) as client:
             while not await _works(client, expected):  # noqa: ASYNC110 - what is waited for lives behind a socket
                 await asyncio.sleep(_LOOK_EVERY_S)
     except TimeoutError:
         say_aside("Not everything has started yet; --verbose shows what the programs say.")
-    for line in greeting(settings, apps):
+    for line in greeting(settings, apps, frameworks):
         say(line)
     sys.stdout.flush()
 
@@ -169,7 +174,7 @@ async def _works(client: AsyncClient, expected: int) -> bool:
         return False
 
 
-def greeting(settings: Settings, apps: Sequence[Worker]) -> list[str]:
+def greeting(settings: Settings, apps: Sequence[Worker], frameworks: Sequence[str] = ()) -> list[str]:
     """Write the screen of a started `up`."""
     slots = "1 slot" if settings.slots == 1 else f"{settings.slots} slots"
     default = Settings.model_fields["state"].get_default(call_default_factory=True)
@@ -181,6 +186,7 @@ def greeting(settings: Settings, apps: Sequence[Worker]) -> list[str]:
         f"  keeps       {settings.state}",
         f"  stages      {' '.join(str(root) for root in settings.stage_roots) or 'no files of this host'}",
         *(f"  serves      {app.app}: {_functions(app)}" for app in apps),
+        *(f"  serves      the framework {name}" for name in frameworks),
         "",
         "In another terminal:",
         "",
