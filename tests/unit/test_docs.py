@@ -28,6 +28,7 @@ from warrener.workflows.schema import json_schema
 from warrener.workflows.targets_file.described import read_described
 from warrener.workflows.templates import filters
 from warrener_services.elastic.rules import read_rules
+from warrener_services.frameworks.served import load_frameworks
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
@@ -63,6 +64,10 @@ def test_every_workflow_of_the_documentation_is_accepted_and_written_back_the_sa
     if text.startswith("sources:"):
         (tmp_path / "sources.yaml").write_text(text)
         assert read_admin_file(tmp_path / "sources.yaml", checked_sources)
+        return
+    if text.startswith("frameworks:"):
+        (tmp_path / "frameworks.yaml").write_text(text)
+        assert load_frameworks(Settings(frameworks=tmp_path / "frameworks.yaml"))
         return
     assert text.startswith("workflow:"), "an example is a whole workflow"
     assert read_workflow(Workflow.from_yaml(text).to_yaml()).digest == read_workflow(text).digest
