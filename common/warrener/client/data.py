@@ -72,6 +72,10 @@ class DataQuestions(ABC):
         """Return a data set or a partition; `more`: `version`, `lineage`, `before`, `limit`. Raises NotFound."""
         return read(DatasetDetail, self._ask(_get(project, "dataset", path=path, **more)))
 
+    def provenance(self, run: str, form: Literal["ro-crate", "prov-json"] = "ro-crate") -> dict[str, Json]:
+        """Return the provenance of a run as a document. Raises NotFound, and Conflict before any task has begun."""
+        return dict(self._ask(_get(None, "runs", run, "provenance", format=form)))
+
     def signal(
         self, name: str, event: Json = None, *, key: str | None = None, project: str | None = None
     ) -> StoredEvents:
@@ -192,6 +196,10 @@ class AsyncDataQuestions(ABC):
     async def dataset(self, path: str, *, project: str | None = None, **more: Any) -> DatasetDetail:
         """Return a data set or a partition; `more`: `version`, `lineage`, `before`, `limit`. Raises NotFound."""
         return read(DatasetDetail, await self._ask(_get(project, "dataset", path=path, **more)))
+
+    async def provenance(self, run: str, form: Literal["ro-crate", "prov-json"] = "ro-crate") -> dict[str, Json]:
+        """Return the provenance of a run as a document. Raises NotFound, and Conflict before any task has begun."""
+        return dict(await self._ask(_get(None, "runs", run, "provenance", format=form)))
 
     async def signal(
         self, name: str, event: Json = None, *, key: str | None = None, project: str | None = None

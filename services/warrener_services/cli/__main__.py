@@ -19,7 +19,7 @@ from warrener.errors import Refused, WarrenerError
 from warrener_services.cli.fleet import scheduling
 from warrener_services.cli.runs import plan
 
-from .data import cache, circuits, consumers, datasets, events, subscriptions
+from .data import cache, circuits, consumers, datasets, events, provenance, subscriptions
 from .doctor import command as doctor
 from .fleet import drain, elastic, find, limits, targets, workers
 from .imports import import_
@@ -89,7 +89,7 @@ def _top(
 
 for _part in (
     submit, runs, tasks, interventions, revisions, logs, init, validate, plan, import_,
-    deploy, schedules, backfill, datasets, consumers, events, cache, circuits, subscriptions,
+    deploy, schedules, backfill, datasets, consumers, events, cache, circuits, subscriptions, provenance,
     serve, workers, drain, limits,
     scheduling, targets, find, settings, config, health, elastic, parked, alerts, archive, backup, clean, doctor,
     notify, relay,

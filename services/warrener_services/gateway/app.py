@@ -46,7 +46,7 @@ from .routes import (
     task_pages,
     tasks,
 )
-from .routes.data import cache, circuits, datasets, events, subscriptions
+from .routes.data import cache, circuits, datasets, events, provenance, subscriptions
 from .routes.given import caller_of
 from .routes.mail import alerts, mailboxes
 from .routes.mail.alerts import AlertsAsked
@@ -124,7 +124,7 @@ def make_app(gateway: Gateway, *, tokens: Tokens, refusals: Refusals) -> App:
     app.state.gateway = gateway
     parts = (
         runs, interventions, revisions, task_pages, tasks, parked, alerts, deployment, drains, limits, configuration,
-        scheduling, targets, schedules, packs, mailboxes, datasets, events, cache, circuits, subscriptions,
+        scheduling, targets, schedules, packs, mailboxes, datasets, events, cache, circuits, subscriptions, provenance,
     )  # fmt: skip
     for part in parts:
         app.include_router(part.router, dependencies=[Depends(caller_of)])

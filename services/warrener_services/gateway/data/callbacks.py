@@ -29,7 +29,7 @@ from warrener.values.json_text import Json, compact, in_letters
 from warrener.values.problems import not_json, sentences
 from warrener_services.gateway.gateway import Gateway
 
-_TOKEN = re.compile(r"([0-9a-z]{16})\.([0-9]{1,9})\.[0-9a-f]{32}")
+DEFER_TOKEN = re.compile(r"([0-9a-z]{16})\.([0-9]{1,9})\.[0-9a-f]{32}")
 
 
 def checked_json(value: Json, what: str) -> Json:
@@ -52,7 +52,7 @@ async def answer(gateway: Gateway, token: str, asked: CallbackAsked) -> Callback
 
 def _task_of(tx: Transaction, token: str) -> tuple[TaskRow, bool]:
     """Return the task of a token, and whether the try of that token goes on."""
-    found = _TOKEN.fullmatch(token)
+    found = DEFER_TOKEN.fullmatch(token)
     for row in tx.tasks.load([TaskRef(RunId(found[1]), int(found[2]))] if found else []).values():
         passed = json.loads(row.section).get("passed", {}) if row.templated else {}
         if any(same_token(token, one) for one in passed.get("tokens", ())):

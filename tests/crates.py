@@ -1,0 +1,42 @@
+"""`python crates.py FOLDER PROFILE…` prints the findings of roc-validator for each such pair, without a network.
+
+It is a program, because the validator changes logging and rdflib for its whole process. The context of RO-Crate 1.3
+comes from the package `rocrate`; that of 1.1 is the same with the four terms that the changelog of the profiles names.
+"""
+
+import json
+import sys
+from importlib.metadata import distribution
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+import requests
+from rocrate_validator import services
+
+OF_1_1 = {
+    "ComputationalWorkflow": "https://bioschemas.org/ComputationalWorkflow",
+    "FormalParameter": "https://bioschemas.org/FormalParameter",
+    "input": "https://bioschemas.org/ComputationalWorkflow#input",
+    "output": "https://bioschemas.org/ComputationalWorkflow#output",
+}
+NEWEST = json.loads(Path(str(distribution("rocrate").locate_file("rocrate/data/ro-crate.jsonld"))).read_bytes())
+CONTEXTS = {NEWEST["@id"]: NEWEST, "https://w3id.org/ro/crate/1.1/context": {"@context": NEWEST["@context"] | OF_1_1}}
+
+
+def answer(_: object, method: str, url: str, *_more: Any, **_named: Any) -> requests.Response:
+    response = requests.Response()
+    response.url, response.status_code = url, 200 if url in CONTEXTS else 404
+    response.headers["Content-Type"] = "application/ld+json"
+    response._content = json.dumps(CONTEXTS.get(url)).encode()
+    return response
+
+
+def findings(folder: str, profile: str) -> list[str]:
+    result = services.validate({"rocrate_uri": folder, "profile_identifier": profile, "no_cache": True})
+    return [str(one.message) for one in result.get_issues()]
+
+
+if __name__ == "__main__":
+    with patch.object(requests.Session, "request", answer):
+        sys.stdout.write(json.dumps([*map(findings, sys.argv[1::2], sys.argv[2::2])]) + "\n")
