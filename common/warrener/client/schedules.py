@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
+from dataclasses import replace
 from datetime import date, datetime
 from pathlib import Path
 from secrets import token_hex
@@ -55,6 +56,13 @@ class ScheduleQuestions(ABC):
     def resume_schedule(self, workflow: str, *, project: str | None = None) -> ScheduleView:
         """End a pause; `misfire` decides on the fires that it has missed. Raises NotFound."""
         return read(ScheduleView, self._ask(_post(project, workflow, "resume")))
+
+    def steer_schedules(
+        self, label: str, what: Literal["pause", "resume"], *, project: str | None = None, reason: str = ""
+    ) -> list[ScheduleView]:
+        """Pause or resume all schedules with a label, as one. Raises NotFound."""
+        ask = replace(_post(project, reason=reason), path=path_of("schedule-labels", label, what))
+        return [read(ScheduleView, one) for one in self._ask(ask)]
 
     def trigger(
         self,
@@ -124,6 +132,13 @@ class AsyncScheduleQuestions(ABC):
     async def resume_schedule(self, workflow: str, *, project: str | None = None) -> ScheduleView:
         """End a pause; `misfire` decides on the fires that it has missed. Raises NotFound."""
         return read(ScheduleView, await self._ask(_post(project, workflow, "resume")))
+
+    async def steer_schedules(
+        self, label: str, what: Literal["pause", "resume"], *, project: str | None = None, reason: str = ""
+    ) -> list[ScheduleView]:
+        """Pause or resume all schedules with a label, as one. Raises NotFound."""
+        ask = replace(_post(project, reason=reason), path=path_of("schedule-labels", label, what))
+        return [read(ScheduleView, one) for one in await self._ask(ask)]
 
     async def trigger(
         self,

@@ -300,10 +300,11 @@ _SCHEDULE: Schema = {
     "misfire": _text("Which missed fires still run.", enum=["latest", "skip", "all"]),
     "late": _duration("A later fire is missed; 5m unless said."),
     "catch_up": _duration("An older missed fire never runs."),
-    "overlap": _text(
-        "The fate of a fire while an earlier run goes on.",
-        enum=["queue", "skip", "replace_waiting", "cancel_running", "allow"],
-    ),
+    "overlap": {
+        "description": "The fate of a fire while an earlier run goes on, or how many runs go on at once.",
+        "anyOf": [{"enum": ["queue", "skip", "replace_waiting", "cancel_running", "allow"]}, {"type": "integer"}],
+    },
+    "label": _text("Schedules with one label are paused and resumed as one."),
     "jitter": _duration("The longest delay by which its fires are spread."),
     "params": {"type": "object", "description": "The parameters of its runs; templates know logical, previous, next."},
 }

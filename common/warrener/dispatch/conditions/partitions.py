@@ -24,6 +24,8 @@ def look_at_partitions(inquiry: Inquiry, wait: WaitRow, asked: Fields, _: Fields
 
 
 def _look(inquiry: Inquiry, project: str, asked: Fields) -> WaitFinding:
+    if not asked["dataset"]:
+        return WaitFinding(WakeReason.MET, "an empty list of times", [])
     journal, places = inquiry.journal, {path: place_of(project, path) for path in asked["dataset"]}
     journal.work += _A_PARTITION * len(places)
     newest, name = journal.rows.newest(places.values()), places[asked["dataset"][0]][0]

@@ -29,10 +29,14 @@ class Schedule:
     misfire: Misfire
     late: timedelta
     catch_up: timedelta | None
-    overlap: Overlap
+    overlap: Overlap | int
     jitter: timedelta
     params: Mapping[str, Json]
     warnings: tuple[str, ...]
+
+    def has_room(self, going: int) -> bool:
+        """Tell whether a run may start while so many go on."""
+        return self.overlap == "allow" or going < (self.overlap if isinstance(self.overlap, int) else 1)
 
     def due_at(self, name: str, logical: datetime) -> datetime:
         """Return when a fire is due: before the next logical time, and the same whoever asks, and whenever."""

@@ -95,14 +95,15 @@ class AwaitedData(_Windowed):
 
     dataset: DataPath
     days: _Window | None = None
-    times: _Window | None = None
+    times: Annotated[ShortText, AfterValidator(lambda text: text if OPEN in text else _window(text))] | None = None
     step: int = Field(default=1, ge=1, le=10_000, strict=True)
     needs: Standard = "announced"
     fresh: PositiveDuration | None = None
 
     @model_validator(mode="after")
     def _can_be_met(self) -> Self:
-        text = self.days or self.times or "TODAY"
+        is_listed = OPEN in (self.times or "")  # its size is known only in a run
+        text = "HOUR" if is_listed else self.days or self.times or "TODAY"
         window = read_window(text)
         if (self.days and self.times) or window.counts_runs or (window.unit == "TODAY") == bool(self.times):
             raise ValueError("write either days: with TODAY, or times: with HOUR, MINUTE or SECOND")
@@ -110,7 +111,7 @@ class AwaitedData(_Windowed):
             raise ValueError(f"a window has at most {MOST_MEMBERS:,} partitions")
         if (self.days or self.times) and OPEN not in self.dataset:
             raise ValueError("each partition of its window needs a name: write NAME/{{ day }}, or NAME/{{ time }}")
-        self._check(text, is_counted=True)
+        self._check(text, is_counted=not is_listed)
         return self
 
 
@@ -160,7 +161,7 @@ class AwaitedUrl(_Sensor):
 CONDITIONS: Mapping[str, type[Awaited]] = {
     "workflow": AwaitedRuns, "dataset": AwaitedData, "event": AwaitedEvents, "file": AwaitedFile, "http": AwaitedUrl,
 }  # fmt: skip
-TEMPLATES = ("dataset", "key", "file", "done", "http")
+TEMPLATES = ("dataset", "times", "key", "file", "done", "http")
 """The fields of conditions that may have templates."""
 
 

@@ -10,13 +10,14 @@ from datetime import datetime
 
 from warrener.errors import Cause, TaskFailed
 from warrener.rules.data.partitions import check_path
-from warrener.rules.time.windows import read_window
+from warrener.rules.time.windows import MOST_MEMBERS, read_window
 from warrener.store.runs import RunRow
 from warrener.values.json_text import Json, compact
 from warrener.values.problems import show
 from warrener.values.zones import YEARS, zone_of
 from warrener.workflows.data.awaits import SELF, TEMPLATES, sort_of
 from warrener.workflows.templates.filters import Budget, Effort, as_text
+from warrener.workflows.templates.grammar import OPEN
 from warrener.workflows.templates.templates import Template, compile_expression, compile_template, truth
 
 Context = Mapping[str, Json]
@@ -63,7 +64,7 @@ def _filled(one: Json, context: Context, run: RunRow, budget: Budget) -> dict[st
             ends = ends[0], min(ends[1], _time(run))
         return {"workflow": workflow, "is_own": workflow == run.workflow, "interval": [end.isoformat() for end in ends]}
     if "dataset" in one:
-        template, steps = compile_template(one["dataset"]), _steps(one, run)
+        template, steps = compile_template(one["dataset"]), _steps(one, run, context, budget)
         budget.work.take(_A_PATH * len(steps))
         paths = [*dict.fromkeys(text_of(template, {**context, **step}, budget, "dataset") for step in steps)]
         if one.get("at_least", 0) > len(paths):
@@ -87,13 +88,18 @@ def _time(run: RunRow) -> datetime:
     return time
 
 
-def _steps(one: Json, run: RunRow) -> list[Context]:
+def _steps(one: Json, run: RunRow, context: Context, budget: Budget) -> list[Context]:
     """Return the name that the template of a data set has for each partition of its window."""
     zone = zone_of(one.get("zone", "UTC"))
     if "days" in one:
         return [{"day": day.isoformat()} for day in read_window(one["days"]).days(_time(run), zone)[:: one["step"]]]
     if "times" not in one:
         return [{}]
+    if OPEN in one["times"]:
+        listed = compile_template(one["times"]).render(context, budget)
+        if not isinstance(listed, (list, tuple)) or len(listed) > MOST_MEMBERS:
+            raise ValueError(f"times: expected a list of at most {MOST_MEMBERS:,} times, got {show(listed)}")
+        return [{"time": time} for time in listed[:: one["step"]]]
     window = read_window(one["times"])
     begins, ends = window.interval(_time(run), zone)
     times = (begins + (ends - begins) // window.size * n for n in range(0, window.size, one["step"]))

@@ -11,6 +11,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from warrener.values.problems import show
+from warrener.workflows.templates import times
 
 if TYPE_CHECKING:
     from warrener.values.json_text import Json
@@ -26,7 +27,9 @@ _LONGEST_NUMBER = 40
 _MOST_DIGITS = 15
 
 _DATE_FORMAT = re.compile(r"(?:%[YmdeHIMSfjyUWVGuwabABpZz%]|[^%])*")
-_LONGEST_DATE_FORMAT = 64
+_LONGEST_DATE_FORMAT = 500
+_A_TIME = 2_000
+"""The cost of computing a time, in characters."""
 
 
 class TemplateProblem(ValueError):
@@ -145,6 +148,26 @@ def _date(budget: Budget, value: Json, form: Json = "%Y-%m-%d") -> str:
     return budget.spend(moment.strftime(pattern))
 
 
+def _dates(budget: Budget, value: Json, *form: Json) -> Json:
+    if not isinstance(value, (list, tuple)):
+        return _date(budget, value, *form)
+    budget.work.take(_A_TIME * len(value))
+    return [_date(budget, one, *form) for one in value]
+
+
+def _of_times(compute: Callable[..., Json]) -> Callable[..., Json]:
+    def counted(budget: Budget, *arguments: Json) -> Json:
+        try:
+            found = compute(*arguments)
+        except ValueError as problem:
+            raise TemplateProblem(f"the filter '{compute.__name__}': {problem}") from problem
+        budget.work.take(_A_TIME * (1 + len(found) if isinstance(found, list) else 1))
+        weigh(found, budget)
+        return found
+
+    return counted
+
+
 def date_format(form: Json) -> str:
     """Return a format that `date` takes; raises TemplateProblem."""
     pattern = _worded(form, "date")
@@ -238,6 +261,9 @@ FILTERS: dict[str, Filter] = {
     "trim": Filter("trim", range(1), lambda b, v: b.spend(_worded(v, "trim").strip())),
     "replace": Filter("replace(old, new)", range(2, 3), _replace),
     "basename": Filter("basename", range(1), lambda b, v: b.spend(_basename(v))),
-    "date": Filter("date or date('%Y-%m-%d')", range(2), _date),
+    "date": Filter("date or date('%Y-%m-%d')", range(2), _dates),
+    "shift": Filter("shift(-1, 'days') or shift(-1, 'days', zone)", range(2, 4), _of_times(times.shift)),
+    "step": Filter("step(number, grid)", range(2, 3), _of_times(times.step)),
+    "back_to": Filter("back_to(time, grid)", range(2, 3), _of_times(times.back_to)),
 }
 """Every filter of templates."""

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, get_args
 
 from pydantic import AfterValidator, BeforeValidator, Field
 
+from warrener.messages.wire import NameText
 from warrener.rules.retries import Duration, PositiveDuration
 from warrener.rules.time.cron import DayFields
 from warrener.rules.time.schedule import Misfire, Overlap
+from warrener.values.problems import meant, show
 from warrener.workflows.written import Written, listed
 
 MOST_CRONS = 20
+MOST_RUNS = 1_000
 MOST_DATES = 1_000
-OF_RUNS = frozenset({"misfire", "late", "catch_up", "overlap", "jitter", "params"})
+OF_RUNS = frozenset({"misfire", "late", "catch_up", "overlap", "jitter", "params", "label"})
 """The fields that leave the logical times as they are."""
 
 
@@ -22,6 +25,14 @@ def _whole_seconds(length: timedelta) -> timedelta:
     if length.microseconds:
         raise ValueError("must be whole seconds")
     return length
+
+
+def _overlap(value: object) -> object:
+    words = get_args(Overlap)
+    if value in words or (type(value) is int and 1 <= value <= MOST_RUNS):
+        return value
+    near = meant(value, words) if isinstance(value, str) else ""
+    raise ValueError(f"expected {', '.join(words)}, or 1 to {MOST_RUNS:,} runs at once, got {show(value)}{near}")
 
 
 _Texts = Annotated[tuple[Annotated[str, Field(max_length=300)], ...], BeforeValidator(listed)]
@@ -52,7 +63,8 @@ class ScheduleFields(Written):
     misfire: Misfire = "latest"
     late: _Seconds = timedelta(minutes=5)
     catch_up: PositiveDuration | None = None
-    overlap: Overlap = "queue"
+    overlap: Annotated[Overlap | int, BeforeValidator(_overlap)] = "queue"
+    label: NameText | None = None
     jitter: Duration = timedelta()
     params: dict[str, Any] = Field(default={})
 

@@ -36,6 +36,12 @@ def rule_text(definition: Mapping[str, Json]) -> str | None:
     return None if definition.get("schedule") is None else compact(_time_fields(definition))
 
 
+def label_of(rule: str | None) -> str | None:
+    """Return the label of a `rule_text`, if it has one."""
+    label: str | None = _fields_in(rule or "").get("schedule", {}).get("label")
+    return label
+
+
 def has_same_times(rule: str | None, other: str | None) -> bool:
     """Tell whether two rules differ only in fields that leave the logical times as they are."""
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 import typer
 
@@ -28,6 +28,7 @@ schedules = typer.Typer(
 )
 schedules.command(epilog=preview.EPILOG)(preview.preview)
 
+_IsLabel = Annotated[bool, typer.Option("--label", help="The name is a label: take all schedules that have it.")]
 _Count = Annotated[int, typer.Option("--count", "-n", min=1, max=1_000, help="How many.")]
 
 
@@ -121,6 +122,7 @@ def history(
 def pause(
     workflow: TheWorkflow,
     *,
+    label: _IsLabel = False,
     reason: Annotated[str, typer.Option(help="The reason, for other people.")] = "",
     project: ItsProject = None,
     as_json: AsJson = False,
@@ -129,19 +131,27 @@ def pause(
     from warrener.client.blocking import Client
     from warrener_services.cli.screen import say, say_json
 
+    if label:
+        _steer(workflow, "pause", project, reason, as_json=as_json)
+        return
     with Client() as client:
         view = client.pause_schedule(workflow, project=project, reason=reason)
     say_json(view) if as_json else say(f"{workflow} starts no runs until `warrener schedules resume {workflow}`.")
 
 
 @schedules.command()
-def resume(workflow: TheWorkflow, *, project: ItsProject = None, as_json: AsJson = False) -> None:
+def resume(
+    workflow: TheWorkflow, *, label: _IsLabel = False, project: ItsProject = None, as_json: AsJson = False
+) -> None:
     """End a pause; `misfire` decides on the fires that it has missed."""
     from warrener.client.blocking import Client
     from warrener_services.cli.screen import say, say_json
 
     from .shown import outlook
 
+    if label:
+        _steer(workflow, "resume", project, "", as_json=as_json)
+        return
     with Client() as client:
         view = client.resume_schedule(workflow, project=project)
     say_json(view) if as_json else say(f"{workflow} is not paused. {outlook(view)}")
@@ -172,3 +182,14 @@ def trigger(
         if watch:
             raise typer.Exit(watch_run(client, run.id, as_json=as_json))
     say_json(run) if as_json else say(run.id + " (this key was used before: it is the same run)" * (not run.new))
+
+
+def _steer(label: str, what: Literal["pause", "resume"], project: str | None, reason: str, *, as_json: bool) -> None:
+    from warrener.client.blocking import Client
+    from warrener_services.cli.screen import say_json
+
+    from .shown import show_schedules
+
+    with Client() as client:
+        found = client.steer_schedules(label, what, project=project, reason=reason)
+    say_json(found) if as_json else show_schedules(found)

@@ -24,10 +24,13 @@ from warrener.client.views.schedules import (
     ScheduleView,
     TriggerAsked,
 )
+from warrener.errors import NotFound
 from warrener.store import Transaction
 from warrener.store.schedules import BackfillWish, ScheduleRow, schedule_name
 from warrener.values.bounds import Storable
 from warrener.values.instants import LATEST, Instant
+from warrener.values.problems import printable
+from warrener.workflows.time.reading import label_of
 from warrener_services.gateway.schedules import backfills, deploying, found
 from warrener_services.gateway.schedules.shown import details_of, fire_page, schedule_view
 from warrener_services.gateway.shown.found import shown
@@ -102,6 +105,23 @@ async def resume_schedule(name: TheSchedule, gateway: TheGateway) -> ScheduleVie
     return schedule_view(await gateway.write(write), gateway.clock.now())
 
 
+@router.post("/schedule-labels/{label}/{what}", summary="Pause or resume the schedules with a label")
+async def steer_schedules(
+    label: _Name, what: Literal["pause", "resume"], asked: SchedulePauseAsked, project: TheProject, gateway: TheGateway
+) -> list[ScheduleView]:
+    """Change all of them in one transaction."""
+    now, why = gateway.clock.now(), ": ".join(filter(None, (asked.by, asked.reason)))
+    names = await gateway.read(lambda tx: _labelled(tx, project, label))
+
+    def write(tx: Transaction) -> list[ScheduleRow]:
+        for name in names:
+            since = (found.scheduled(tx, name).paused_at or now) if what == "pause" else None
+            tx.schedules.pause(name, since, why if since else "")
+        return [_stirred(tx, name) for name in names]
+
+    return await asyncio.to_thread(shown, await gateway.write(write), lambda row: schedule_view(row, now))
+
+
 @router.post("/schedules/{workflow}/remove", summary="Remove a deployed workflow")
 async def undeploy(name: TheSchedule, asked: ByAsked, gateway: TheGateway) -> ScheduleView:
     """End its schedule and its backfills. Its runs go on, and its ledger stays."""
@@ -140,3 +160,13 @@ def _stirred(tx: Transaction, name: str) -> ScheduleRow:
     row = found.known(tx, name)
     found.stir(tx, row)
     return row
+
+
+def _labelled(tx: Transaction, project: str, label: str) -> list[str]:
+    names, after = [], ""
+    while rows := tx.schedules.of_project(project, after, LIMIT):
+        names += [row.name for row in rows if label_of(row.deployed.rule) == label]
+        after = rows[-1].deployed.workflow
+    if not names:
+        raise NotFound(f"no schedule has the label '{printable(label)}'; write it as `label` in `schedule`, and deploy")
+    return names

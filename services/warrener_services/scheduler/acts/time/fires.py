@@ -104,10 +104,10 @@ class Firing:
 
     def _start_waiting(self) -> datetime | None:
         """Start the fires whose turn it is; return when to look at the others."""
-        is_free = self._schedule.overlap == "allow"
-        stored = self._read(AT_ONCE if is_free else 1) if is_free or not self._going else []
+        has_room, going = self._schedule.has_room, len(self._going)
+        stored = self._read(AT_ONCE if has_room(going + 1) else 1) if has_room(going) else []
         while self._stored or self._waiting:
-            if self._going and not is_free:
+            if not has_room(len(self._going)):
                 return self._now + LOOK_AGAIN
             if (self._stored and not stored) or self._ledger.is_full:
                 return self._now
