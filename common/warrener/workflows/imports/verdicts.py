@@ -103,3 +103,5 @@ class Imported:
     verdicts: Verdicts
     counts: dict[str, int]
     """How much there is of what, for people."""
+    bundle: tuple[dict[str, Json], ...] = ()
+    """All definitions, if the file is a set of them; `definition` is the first."""

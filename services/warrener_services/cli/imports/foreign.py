@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from warrener.errors import Refused
 from warrener.files.folder import Folder
-from warrener.workflows.imports.oozie.importing import import_oozie
+from warrener.workflows.imports.oozie.coordinators.bundles import import_application
 from warrener.workflows.imports.verdicts import Answer, Imported, LineVerdict
 
 if TYPE_CHECKING:
@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 _MOST_NOTES = 1000
 _LOST = (Answer.PARTLY, Answer.NO)
 _COUNTED = {
+    "coordinators": "coordinator", "inputs": "input", "outputs": "output",
     "nodes": "node", "actions": "action", "transitions": "transition", "edges": "edge", "retries": "retry",
 }  # fmt: skip
 """The words for what is counted, each with that for one."""
@@ -89,13 +90,18 @@ class Foreign:
 
     def check_whole(self) -> None:
         """Raise Refused if a run of this workflow would do something else than the original."""
+        if "schedule" in self.definition:
+            raise Refused(f"{self.file} starts runs by the clock: write it with --output, then `warrener deploy` that")
         lost = self.lost(Answer.NO)
         if lost:
             first = f"{len(lost)} of its lines would be missing, the first is {lost[0]}"
             raise Refused(f"{self.file}: {first}. Write it with --output, look at it, and submit that file")
 
 
-def read_oozie(file: str, folder: Path | None, name: str | None) -> Foreign:
-    """Read a `workflow.xml` and all that it runs below the folder; raises InvalidWorkflow."""
+def read_oozie(file: str, folder: Path | None, name: str | None, properties: list[str]) -> Foreign:
+    """Read a file of Oozie and all that it runs below the folder; raises InvalidWorkflow."""
     root = folder or Path(file).parent
-    return Foreign(file, import_oozie(os.path.relpath(file, root), Folder(root, typed=str(root)), name=name))
+    if any("=" not in one for one in properties):
+        raise Refused("--property: write NAME=VALUE")
+    given, below = dict(one.split("=", 1) for one in properties), Folder(root, typed=str(root))
+    return Foreign(file, import_application(os.path.relpath(file, root), below, name=name, given=given))

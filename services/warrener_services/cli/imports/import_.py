@@ -28,6 +28,8 @@ must see the folder. With --check the exit code is 1 if something is lost.
 [bold]Workflows of Oozie[/bold], with the job.properties beside them
   warrener import workflow.xml --check
   warrener import apps/daily/workflow.xml --folder apps --output daily.yaml   # it runs others below apps
+  warrener import coordinator.xml -D start=2027-01-01T00:00Z --output hourly.yaml
+  warrener import apps/all/bundle.xml --folder apps --output all   # a folder: a file for each coordinator
 
 [bold]Executions in WfFormat 1.5[/bold], the JSON of wfcommons.org
   warrener import montage.json --time-scale 0.01 --output montage.yaml
@@ -40,6 +42,10 @@ Each task says with expect how long it lasts. It waits in a slot of the app repl
 
 With --real each is a job, and sleeps as a process of its own.
 """
+_Properties = Annotated[
+    list[str] | None,
+    typer.Option("--property", "-D", metavar="NAME=VALUE", help="A property of a coordinator or a bundle of Oozie."),
+]
 
 
 class ForeignSystem(StrEnum):
@@ -70,7 +76,7 @@ def register(app: typer.Typer) -> None:
 
 def import_(
     file: Annotated[
-        str, typer.Argument(metavar="FILE", help="A DAG, a workflow.xml, or an execution; - reads one from stdin.")
+        str, typer.Argument(metavar="FILE", help="A DAG, a file of Oozie, or an execution; - reads one from stdin.")
     ],
     *,
     source: Annotated[
@@ -81,6 +87,7 @@ def import_(
     folder: Annotated[
         Path | None, typer.Option(metavar="FOLDER", help="Where the files are that it names; default: its own.")
     ] = None,
+    properties: _Properties = None,
     rescue: Annotated[
         Path | None, typer.Option(metavar="FILE", help="A rescue file of the DAG: what is done is not repeated.")
     ] = None,
@@ -115,6 +122,7 @@ def import_(
         ),
     )
     source = source or _source_of(file)
+    _check_options(("--property is for files of Oozie", bool(properties) and source is not ForeignSystem.OOZIE))
     _check_source(
         source, is_slowed=real or time_scale != 1, is_of_dags=bool(rescue or rescue_of), is_read=check or folder
     )
@@ -122,7 +130,7 @@ def import_(
         made: Made = read_execution_file(file, time_scale, real=real, name=name)
     else:
         is_oozie = source is ForeignSystem.OOZIE
-        foreign = read_oozie(file, folder, name) if is_oozie else read_dag(file, folder, rescue, name)
+        foreign = read_oozie(file, folder, name, properties or []) if is_oozie else read_dag(file, folder, rescue, name)
         if check:
             raise typer.Exit(foreign.show(as_json=as_json))
         if isinstance(foreign, ForeignDag) and rescue_of is not None:
@@ -130,6 +138,9 @@ def import_(
             return
         if submit:
             foreign.check_whole()
+        if foreign.imported.bundle:
+            _write_bundle(foreign, foreign.imported.bundle, output)
+            return
         made = foreign
     _hand_on(made, file, output, SubmitOptions(key, watch, as_json) if submit else None)
 
@@ -182,6 +193,21 @@ def _hand_on(made: Made, file: str, output: Path | None, submission: SubmitOptio
         return
     _write(made.notes() + as_yaml(made.definition), output)
     made.tell(output)
+
+
+def _write_bundle(made: Made, definitions: tuple[dict[str, Json], ...], folder: Path | None) -> None:
+    from warrener.workflows.python.builder import as_yaml
+
+    if folder is None:
+        _write(made.notes() + "---\n".join(map(as_yaml, definitions)), None)
+    else:
+        try:
+            folder.mkdir(exist_ok=True)
+        except OSError as error:
+            raise Refused(f"--output {folder}: a bundle needs a folder: {error.strerror}") from error
+        for one in definitions:
+            _write(made.notes() + as_yaml(one), folder / f"{one['workflow']}.yaml")
+    made.tell(folder)
 
 
 def _write(text: str, output: Path | None) -> None:

@@ -83,21 +83,6 @@ def test_all_errors_of_a_file_are_told_with_their_lines() -> None:
     )
 
 
-@pytest.mark.parametrize(
-    ("name", "says"),
-    [
-        ("apache/aggregator/coordinator.xml", "coordinator.xml:18: a coordinator starts workflows by time and data"),
-        ("apache/aggregator/coordinator-with-offset.xml", "a coordinator starts workflows by time and data"),
-        ("apache/sla/coordinator.xml", "a coordinator starts workflows by time and data"),
-        ("apache/tests/coord-dataset-endOfMonths.xml", "a coordinator starts workflows by time and data"),
-        ("apache/bundle/bundle.xml", "bundle.xml:18: a bundle is a set of coordinators"),
-    ],
-)
-def test_coordinators_and_bundles_are_refused_by_name(name: str, says: str) -> None:
-    with pytest.raises(InvalidWorkflow, match=says):
-        imported(name)
-
-
 def test_a_decision_that_looks_into_hadoop_is_named_and_fails_instead_of_choosing() -> None:
     found = imported("apache/demo/workflow.xml")
     lost = {verdict.line.number: verdict.reasons[0] for verdict in found.verdicts if verdict.answer is Answer.NO}

@@ -16,4 +16,5 @@ retries.py      its retries
 deadlines.py    its SLA
 translation.py  the definition
 importing.py    all of it together, with the sub-workflows
+coordinators/   coordinators and bundles, which start workflows by time and data
 """

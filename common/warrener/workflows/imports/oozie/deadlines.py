@@ -15,7 +15,9 @@ _PRODUCT = re.compile(r"\$\{\s*([\w.-]{1,200})(?:\s*\*\s*(MINUTES|HOURS|DAYS))?\
 _NUMBER = re.compile(r"[0-9]{1,9}")
 
 
-def deadline_of(parent: Element, parameters: Parameters, verdicts: Verdicts) -> dict[str, Json]:
+def deadline_of(
+    parent: Element, parameters: Parameters, verdicts: Verdicts, since: str = "the beginning of the run"
+) -> dict[str, Json]:
     """Return the field `deadline` for the `<sla:info>` within an element; empty if there is none."""
     info = parent.first("info")
     if info is None:
@@ -27,7 +29,7 @@ def deadline_of(parent: Element, parameters: Parameters, verdicts: Verdicts) -> 
         says = "<should-end> is no known number of minutes within a year: write deadline into the workflow"
         verdicts.judge(info.line, Answer.LEFT_OUT, says)
         return {}
-    verdicts.judge(info.line, Answer.PARTLY, "only <should-end> is kept: a deadline, from the beginning of the run")
+    verdicts.judge(info.line, Answer.PARTLY, f"only <should-end> is kept: a deadline, from {since}")
     return {"deadline": f"{minutes}m"}
 
 

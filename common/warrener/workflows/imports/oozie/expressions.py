@@ -57,6 +57,8 @@ class Names(NamedTuple):
     parameter: Callable[[str], str]
     output: Callable[[str, str], str]
     """The value of a key that an action wrote."""
+    function: Callable[[str, list[Value]], Value | None] | None = None
+    """The value of a further function; None for an unknown one."""
 
 
 def as_template(text: str, names: Names) -> str:
@@ -68,6 +70,12 @@ def as_template(text: str, names: Names) -> str:
     return _checked(template, compile_template) if "{" in template else template
 
 
+def as_expression(text: str, names: Names) -> str:
+    """Turn a text with `${…}` into one expression; raises Untranslatable."""
+    parts = (part.text if isinstance(part, Value) else quoted(part) for part in _parts(text, names))
+    return _checked(" ~ ".join(parts) or "''", compile_expression)
+
+
 def as_condition(text: str, names: Names) -> str:
     """Turn the predicate of a case into an expression that is true or false; raises Untranslatable."""
     parts = list(_parts(text.strip(), names))
@@ -75,7 +83,7 @@ def as_condition(text: str, names: Names) -> str:
         return _checked(_truth(parts[0]), compile_expression)
     if all(isinstance(part, str) for part in parts):
         return str("".join(map(str, parts)).lower() == "true").lower()
-    joined = " ~ ".join(part.text if isinstance(part, Value) else _quoted(part) for part in parts)
+    joined = " ~ ".join(part.text if isinstance(part, Value) else quoted(part) for part in parts)
     return _checked(_truth(Value(f"({joined})")), compile_expression)
 
 
@@ -94,7 +102,7 @@ def without_expressions(text: str) -> str:
 
 def never(reason: str) -> str:
     """Return an expression that fails, and says why: it stands for one that could not be translated."""
-    return f"{_quoted(reason)} | int"
+    return f"{quoted(reason)} | int"
 
 
 def _parts(text: str, names: Names) -> Iterator[Value | str]:
@@ -179,7 +187,7 @@ class _Parser:
         if sort == "number":
             return _written_number(word)
         if sort == "text":
-            return Value(_quoted(re.sub(r"\\(.)", r"\1", word[1:-1])))
+            return Value(quoted(re.sub(r"\\(.)", r"\1", word[1:-1])))
         if sort == "name":
             return self._name(word)
         if word == "(":
@@ -214,6 +222,8 @@ class _Parser:
         return self._call(word, arguments)
 
     def _call(self, name: str, arguments: list[Value]) -> Value:
+        if self._names.function and (value := self._names.function(name, arguments)):
+            return value
         if name in _OF_RUN and not arguments:
             return Value(_OF_RUN[name])
         if name == "concat" and len(arguments) == 2:  # noqa: PLR2004 - so it is defined
@@ -278,6 +288,6 @@ def _constant(arguments: list[Value]) -> str:
     return found[1] if found else ""
 
 
-def _quoted(text: str) -> str:
+def quoted(text: str) -> str:
     """Write a text as a constant of an expression."""
     return "'" + text.encode("unicode_escape").decode().replace("'", "\\'") + "'"

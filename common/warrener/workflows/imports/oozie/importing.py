@@ -27,10 +27,6 @@ FILE = "workflow.xml"
 PROPERTIES = "job.properties"
 SUSPENDED = "oozie.suspend.on.nodes"
 
-_LATER = {
-    "coordinator-app": "a coordinator starts workflows by time and data, and is not imported yet",
-    "bundle-app": "a bundle is a set of coordinators, and is not imported yet",
-}
 _ASKED = re.compile(r"wf:actionData\(\s*(?:['\"]|&apos;|&quot;)([\w.-]+)")
 _MOST_STEPS = 8
 """How many last steps of a path are tried for the file of a sub-workflow."""
@@ -38,7 +34,7 @@ _MOST_STEPS = 8
 
 def import_oozie(file: str, folder: Folder, *, name: str | None = None) -> Imported:
     """Translate a `workflow.xml` below a folder; raises InvalidWorkflow with all that is wrong in it and its files."""
-    importer = _Importer(folder, Verdicts())
+    importer = WorkflowImporter(folder, Verdicts())
     try:
         app = importer.app(file, importer.job_properties(file))
     except Missing:
@@ -61,7 +57,7 @@ class App:
 
 
 @dataclass
-class _Importer:
+class WorkflowImporter:
     """Translates the files of one import, each once."""
 
     folder: Folder
@@ -78,9 +74,7 @@ class _Importer:
         text = self.folder.read(file)
         root = read_document(text, self.folder.place(file).file)
         if root.name != "workflow-app":
-            says = _LATER.get(
-                root.name, f"<{printable(root.name)}> is no workflow of Oozie: it begins with <workflow-app>"
-            )
+            says = f"<{printable(root.name)}> is no workflow of Oozie: it begins with <workflow-app>"
             raise InvalidWorkflow([f"{root.line}: {says}"])
         self._open.append(file)
         parameters = Parameters({**self._defaults(root), **given})
@@ -150,7 +144,7 @@ class _Importer:
 
     def _shared(self, root: Element, parameters: Parameters) -> dict[str, str]:
         """Return the properties that `<global>` gives to all actions."""
-        names = Names(lambda name: f"params.{parameters.use(name)}", _no_output)
+        names = Names(lambda name: f"params.{parameters.use(name)}", no_output)
         shared: dict[str, str] = {}
         for child in (part for parent in root.each("global") for part in parent.children):
             self.verdicts.take(child.line, str(child))
@@ -176,7 +170,7 @@ class _Importer:
     def _sub_workflow(self, asked: SubWorkflow, asking: str) -> dict[str, Json]:
         """Return the section of a task that runs another workflow; raises NoProgram if there is none."""
         path = asked.body.first("app-path")
-        name, app = self._found(path.text if path else "", PurePosixPath(asking).parent, asked.body.line)
+        name, app = self.found(path.text if path else "", PurePosixPath(asking).parent, asked.body.line)
         settings = dict(properties_of(asked.body.first("configuration")))
         inherits = asked.body.first("propagate-configuration") is not None
         params: dict[str, Json] = {FOLDER: f"{{{{ params.{FOLDER} }}}}"}
@@ -189,9 +183,9 @@ class _Importer:
                 raise NoProgram(f"the workflow '{name}' needs the property '{printable(theirs)}', and nobody gives it")
         return {"workflow": name, "params": params}
 
-    def _found(self, path: str, beside: PurePosixPath, line: Line) -> tuple[str, App]:
+    def found(self, path: str, beside: PurePosixPath, line: Line, top: str = "") -> tuple[str, App]:
         """Return the workflow at a path of Hadoop, whose last steps are looked for below the folder."""
-        for file in _candidates(path, beside):
+        for file in candidates(path, beside, top):
             if file in self._apps:
                 return self._apps[file]
             if file in self._open or len(self._open) > DEEPEST:
@@ -217,16 +211,22 @@ _PARTS: Mapping[str, tuple[tuple[Answer, str], ...]] = {
 """The elements beside the nodes, each with what is lost of it."""
 
 
-def _candidates(path: str, beside: PurePosixPath) -> Iterator[str]:
-    """Yield the files that a path of Hadoop may mean: with all its steps first, then with fewer and fewer."""
+def candidates(path: str, beside: PurePosixPath, top: str = "", file: str = FILE) -> Iterator[str]:
+    """Yield the files that a path of Hadoop may mean: with all its steps first, then with fewer and fewer.
+
+    `top`: the name of the import's own folder, if the path may end in it. `file`: the name of the file in a folder.
+    """
     known = re.sub(r"\$\{[^}]*\}", "", path)
     steps = [step for step in re.sub(r"^\w+://[^/]*", "", known).split("/") if step not in ("", ".", "..")]
     if steps and not steps[-1].endswith(".xml"):
-        steps.append(FILE)
+        steps.append(file)
     for first in range(max(0, len(steps) - _MOST_STEPS), len(steps) - 1):
         tail = PurePosixPath(*steps[first:])
         yield from dict.fromkeys([str(beside / tail), str(tail)])
+    if steps[-2:-1] == [top]:
+        yield steps[-1]
 
 
-def _no_output(action: str, _: str) -> str:
+def no_output(action: str, _: str) -> str:
+    """Refuse the output of an action, in a text that belongs to no node."""
     raise Untranslatable(f"'{printable(action)}' has no output there")

@@ -40,7 +40,7 @@ MAX_BYTES = 8 * 1024 * 1024
 _JOINT = "Several ways meet here; there is no work"
 _FIRST = 9
 """The priority of tasks that end a run."""
-_ENDS: dict[str, Json] = {"job": NOTHING, "abort_on": {"exit": 0, "as": "succeeded"}, "priority": _FIRST}
+ENDS: dict[str, Json] = {"job": NOTHING, "abort_on": {"exit": 0, "as": "succeeded"}, "priority": _FIRST}
 
 
 class Surroundings(NamedTuple):
@@ -245,7 +245,7 @@ class Translation:
             if edge.source in self._flow.within or self._flow.nodes[edge.source].sort is Sort.FORK:
                 says = "on a path of a fork; what else runs then is cancelled, and the run succeeds"
                 self._verdicts.judge(edge.way.line, Answer.PARTLY, says)
-        return dict(_ENDS)
+        return dict(ENDS)
 
 
 _WRITERS: Mapping[Sort, Callable[[Translation, int], dict[str, Json]]] = {

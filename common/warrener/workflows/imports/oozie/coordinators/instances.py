@@ -1,0 +1,143 @@
+"""Data sets, and the instances that an event names: expressions for lists of times."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from typing import NamedTuple
+
+from warrener.values.json_text import Json
+from warrener.values.zones import moment_in, stamp, zone_of
+from warrener.workflows.imports.oozie.coordinators.schedules import ENDS_OF, beginnings, grid_of
+from warrener.workflows.imports.oozie.coordinators.scope import (
+    AS_OOZIE,
+    NOMINAL,
+    PropertyScope,
+    constant,
+    unit_of,
+    whole,
+)
+from warrener.workflows.imports.oozie.document import Element
+from warrener.workflows.imports.oozie.expressions import Untranslatable, quoted
+from warrener.workflows.imports.oozie.parameters import Property
+from warrener.workflows.templates.filters import date_format
+
+_FIELDS = {"YEAR": "Y", "MONTH": "m", "DAY": "d", "HOUR": "H", "MINUTE": "M"}
+_SOUGHT = 100
+"""How many instances `latest` looks through."""
+
+
+@dataclass(frozen=True, slots=True)
+class OozieDataset:
+    """A data set. `uri` is a format of the filter `date`; without a `done` mark the folder itself counts."""
+
+    name: str
+    grid: dict[str, Json]
+    uri: str
+    done: str
+    param: str = ""
+    """The parameter that has its grid, once an event uses it."""
+
+    @property
+    def is_local(self) -> bool:
+        return self.uri.startswith(("/", "file:"))
+
+    def path(self, time: str) -> str:
+        """Return the template of the partition at a time."""
+        return f"{self.name}/{{{{ {time} | {AS_OOZIE} }}}}"
+
+    def place(self, times: str) -> str:
+        """Return the expression of the URI at a time, or of a list of them."""
+        return f"{times} | date({quoted(self.uri)})"
+
+
+class Instances(NamedTuple):
+    """Instances, the newest first. `picks`: only these places among the existing ones are meant."""
+
+    dataset: OozieDataset
+    times: str
+    picks: tuple[int, ...] = ()
+
+    @property
+    def condition(self) -> dict[str, Json]:
+        """The wait for their announcements."""
+        least = {"at_least": max(max(self.picks) + 1, -min(self.picks))} if self.picks else {}
+        return {"dataset": self.dataset.path("time"), "times": f"{{{{ {self.times} }}}}", **least}
+
+
+def read_dataset(element: Element, scope: PropertyScope) -> OozieDataset:
+    """Read a `<dataset>`; raises Untranslatable and ValueError."""
+    parts = {child.name: child.text for child in scope.only(element, "uri-template", "done-flag")}
+    if not parts.get("uri-template"):
+        raise Untranslatable("it lacks its <uri-template>")
+    marks = {name: Property(element.line, f"\x01{letter}") for name, letter in _FIELDS.items()}  # no file has \x01
+    uri = replace(scope, known={**scope.known, **marks}).text(parts["uri-template"])
+    return OozieDataset(
+        scope.attribute(element, "name"), grid_of(element, scope.moment(element, "initial-instance"), scope),
+        date_format(uri.replace("%", "%%").replace("\x01", "%")), scope.text(parts.get("done-flag", "_SUCCESS")),
+    )  # fmt: skip
+
+
+def instances_of(event: Element, dataset: OozieDataset, scope: PropertyScope) -> Iterator[Instances]:
+    """Yield the range of an event, or each of its single instances."""
+    scope.only(event, "dataset", "instance", "start-instance", "end-instance")
+    first, last = event.first("start-instance"), event.first("end-instance")
+    if bool(first) != bool(last) or bool(first) == bool(event.first("instance")):
+        raise Untranslatable("write either <instance>, or <start-instance> and <end-instance>")
+    for begins, ends in [(first, last)] if first and last else [(one, one) for one in event.each("instance")]:
+        (function, start), (other, end) = _call(begins, scope), _call(ends, scope)
+        if {function, other} & {"coord:latest", "coord:future"}:
+            if function != other:
+                raise Untranslatable("latest() and future() have to stand at both ends of a range")
+            if function == "coord:latest":
+                scope.say(begins, f"it is sought among the {_SOUGHT} instances up to the nominal time")
+            yield _existing(function, whole(start[0]), [*map(whole, end)], dataset)
+            continue
+        since = _time(function, start, dataset)
+        if begins is ends and function != "coord:current":  # only the start of a range moves on to the next instance
+            since += f" | step(0, params.{dataset.param})"
+        yield Instances(dataset, f"{_time(other, end, dataset)} | back_to({since}, params.{dataset.param})")
+
+
+def _call(element: Element, scope: PropertyScope) -> tuple[str, list[str]]:
+    """Return the function of an instance, with the values of its arguments."""
+    calls = []
+
+    def note(name: str, arguments: list[str]) -> str | None:
+        if not arguments or not re.fullmatch("coord:(current|offset|absolute|latest|future|endOf.*)", name):
+            return None
+        calls.append((name, [*map(constant, arguments)]))
+        return "''"
+
+    scope.verdicts.take(element.line, str(element))
+    text = scope.text(element.text, note)
+    if len(calls) + bool(text) != 1:
+        raise Untranslatable("an instance is a time, or one function such as ${coord:current(0)}")
+    return calls[0] if calls else ("coord:absolute", [text])
+
+
+def _time(function: str, arguments: list[str], dataset: OozieDataset) -> str:
+    zone = dataset.grid["zone"]
+    match function, arguments:
+        case "coord:current", [number]:
+            return f"{NOMINAL} | step({whole(number)}, params.{dataset.param})"
+        case "coord:offset", [number, unit]:
+            return f"{NOMINAL} | shift({whole(number)}, '{unit_of(unit)}', '{zone}')"
+        case "coord:absolute", [time]:
+            return quoted(stamp(moment_in(time, zone_of("UTC"))))
+        case _, [number] if function in ENDS_OF:
+            return f"{NOMINAL} | step({whole(number) + 1}, {beginnings(ENDS_OF[function], zone)})"
+    raise Untranslatable(f"{function}() takes other arguments")
+
+
+def _existing(function: str, first: int, end: list[int], dataset: OozieDataset) -> Instances:
+    grid = f"params.{dataset.param}"
+    match function, end:
+        case "coord:latest", [last] if -_SOUGHT < first <= last <= 0:
+            times = f"{NOMINAL} | back_to({NOMINAL} | step({1 - _SOUGHT}, {grid}), {grid})"
+            return Instances(dataset, times, tuple(range(-last, 1 - first)))
+        case "coord:future", [last, limit] if 0 <= first <= last <= limit <= _SOUGHT:
+            times = f"{NOMINAL} | step({limit}, {grid}) | back_to({NOMINAL} | step(0, {grid}), {grid})"
+            return Instances(dataset, times, tuple(range(-1 - first, -2 - last, -1)))
+    raise Untranslatable(f"latest(n) looks back, and future(n, limit) ahead, by up to {_SOUGHT} instances")
