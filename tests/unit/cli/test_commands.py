@@ -18,6 +18,7 @@ from typer.testing import CliRunner
 from warrener_services.cli.__main__ import app
 
 WITHOUT_JSON = {
+    "provenance": "both of its formats are JSON",
     "rescue": "it prints the file, which is JSON",
     "up": "a program",
     "defer": "prints only a token",
