@@ -10,6 +10,7 @@ from typing import Annotated
 import typer
 
 from warrener.errors import Refused
+from warrener_services.cli.options import AsJson
 
 from .options import PANEL, InProject, json_of, tell
 
