@@ -128,6 +128,10 @@ def _of_times(journal: Journal, row: ScheduleRow, texts: Sequence[str]) -> dict[
     times = [*map(datetime.fromisoformat, texts)]
     span = row.name, times[0], times[-1] + JUST, _MOST_ROWS
     fires = defaultdict[datetime, set[str]](set)
+    for one in journal.tx.schedules.open_backfills([row.name]):
+        for time in times:
+            if one.begins_at <= time < one.ends_at and (time < one.cursor if one.newest_first else time > one.cursor):
+                fires[time].add(FireState.WAITING)
     for fire in journal.tx.fires.between(*span):
         fires[fire.logical_time].add(fire.state)
     runs = {one.time: one for one in sorted(journal.rows.runs_between(*span), key=_promise)}
@@ -166,13 +170,15 @@ def _judge(asked: Fields, standing: Mapping[str, _Standing]) -> WaitFinding:
     states = [state for state, _ in standing.values()]
     others = "".join(f", {states.count(one):,} {one}" for one in (_BEFORE, _SKIPPED, _ARCHIVED) if one in states)
     says = f"{asked['workflow']} in {asked['runs']}: {len(named['met']):,} of {len(states):,}{others}"
-    needed = min(asked.get("at_least", len(states)), len(states) - len(named["ignore"]))
+    needed = asked.get("at_least", len(states) - len(named["ignore"]))
     if len(named["met"]) >= needed:
         return WaitFinding(
             WakeReason.MET, says, [run for state, run in standing.values() if state == RunState.SUCCEEDED]
         )
     if (spare := len(named["met"]) + len(named["wait"]) - needed) < 0:
-        return WaitFinding(WakeReason.UPSTREAM_FAILED, f"it awaits {says}; it cannot have {some_of(named['fail'])}")
+        return WaitFinding(
+            WakeReason.UPSTREAM_FAILED, f"it awaits {says}; it cannot have {some_of(named['fail'] or named['ignore'])}"
+        )
     going = [run for state, run in standing.values() if run and state not in fates][:MOST_KEYS]
     running = {run for state, run in standing.values() if state == RunState.RUNNING}
     loans = [(LOAN, run) for run in going if run in running]

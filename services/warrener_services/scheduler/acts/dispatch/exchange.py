@@ -11,7 +11,7 @@ from warrener.dispatch.subscriptions import MOST_SUBSCRIPTIONS, filter_of
 from warrener.dispatch.topics import topic
 from warrener.ids import RunId
 from warrener.messages.hints import Wake
-from warrener.store.dispatch import DISPATCH_SHARD, About
+from warrener.store.dispatch import ANY, DISPATCH_SHARD, About
 from warrener.values.json_text import compact
 from warrener.values.zones import SECOND
 from warrener_services.scheduler.tick.outgoing import whose
@@ -46,6 +46,8 @@ def tell_dispatcher(tick: Tick) -> bool:
     fires = [(*fire.schedule.partition("/")[::2], fire.logical_time) for fire in tick.changes.fires]
     if news := {(topic("runs", project, name), time_key(time)) for project, name, time in (*tick.out.moved, *fires)}:
         tick.memo(About.RUNS, "", compact(sorted(news)))
+    if ended := [one.deployed for one in tick.changes.backfills if one.finished_at]:
+        tick.memo(About.RUNS, "", compact([(topic("runs", one.project, one.workflow), ANY) for one in ended]))
     if tick.out.happened:
         _keep_events(tick, tick.out.happened)
     is_urgent = any(memo.about not in _PATIENT for memo in tick.changes.memos)
