@@ -65,7 +65,7 @@ async def fanout(place: Place, tasks: int) -> dict[str, float]:
             runs += [one.run for one in await place.client.submit(workflow, [RunRequest(key=f"waits-{n}")])]
         await _until(place, lambda tx: _rests(tx) and tx.dispatch.waits.count(tasks) == len(runs) * _A_RUN)
         waiting_s, idle_ms = time.perf_counter() - begun, [await _latency_ms(place) for _ in range(20)]
-        cpu_by, begun, busy_ms = place.cpu_by(), time.perf_counter(), []
+        cpu_by, begun, busy_ms = place.cpu_by(), time.perf_counter(), list[float]()
         await client.announce("one")
         while not busy_ms or not await place.store.read(_rests):
             busy_ms.append(await _latency_ms(place))

@@ -13,6 +13,7 @@ from warrener.rules.time.windows import read_window
 from warrener.store.dispatch import ANY, ConsumerRow, DatasetRow, DispatchRows, LinkRow
 from warrener.store.schedules import DeployedRow
 from warrener.values.json_text import Json, compact
+from warrener.values.problems import meant
 from warrener.workflows.data.awaits import SELF
 from warrener.workflows.data.consumers import read_trigger
 from warrener.workflows.data.links import mentions
@@ -21,6 +22,7 @@ from warrener.workflows.graph.circles import shown_circle
 Links = Collection[tuple[str, str]]
 """Roles, each with a topic."""
 _MOST_VISITED = 2_000
+_COMPARED, _NEAR = 10, 100
 
 
 def links_of(project: str, definition: Mapping[str, Json]) -> Links:
@@ -73,6 +75,25 @@ def loops(rows: DispatchRows, project: str, workflow: str, links: Links) -> Iter
     if way := way_back(own, lambda node: topics(node, "awaits")):
         chain = shown_circle([*map(name_in, way)])
         yield f"awaits: workflows would wait for one another in a circle: {chain}; let one window end earlier"
+
+
+def misspelt(rows: DispatchRows, project: str, links: Links) -> Iterator[str]:
+    """Yield a warning for each data set that nothing has made or produces, and that resembles another one."""
+    wanted = [name for role, name in links if role in ("consumes", "awaits") and name.startswith("data:")][:_COMPARED]
+    for name in wanted:
+        if (
+            ("produces", name) not in links
+            and not rows.datasets.one(name)
+            and not rows.links.count(1, topic=name, role="produces")
+        ):
+            others = [one.topic for one in rows.datasets.find(_NEAR, project=project)]
+            others += [
+                one.topic
+                for one in rows.links.find(_NEAR, role="produces")
+                if one.topic.startswith(topic("data", project, ""))
+            ]
+            if near := meant(name_in(name), map(name_in, others)):
+                yield f"nothing has announced {name_in(name)} so far{near}"
 
 
 def link_workflow(journal: Journal, deployed: DeployedRow, definition: Mapping[str, Json] | None) -> None:

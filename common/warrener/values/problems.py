@@ -198,7 +198,7 @@ _OF_OTHERS = {
         "a task has for_each: [ITEM, …]",
     ),
     **dict.fromkeys(
-        ("cron", "every", "interval", "schedule_interval", "start_date", "catchup", "at"),
+        ("cron", "every", "interval", "schedule_interval", "at"),
         "a workflow has schedule: {cron: LINE} or {every: 1h}; see docs/schedules.md",
     ),
     **dict.fromkeys(("steps", "jobs", "stages", "dag", "rules", "processes"), "write tasks: {NAME: …}"),
@@ -207,6 +207,9 @@ _OF_OTHERS = {
         "a task that follows a failure has join: all_done; see docs/branches.md",
     ),
     **dict.fromkeys(("if", "unless", "condition"), "a task has when: EXPRESSION"),
+    "start_date": "a schedule has from: DATE",
+    "catchup": "a schedule has misfire: all, and catch_up: 3d; `warrener backfill` runs the past",
+    "sources": "a file of sources is checked by `warrener sources apply FILE --dry-run`",
     "hold": "a task that waits for a person has approve: true",
     "switch": "a task of its own is switch: {cases: {EXPRESSION: NAME}}",
     "limits": "a task has limits: [NAME], beside its job:",

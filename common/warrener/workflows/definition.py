@@ -54,7 +54,7 @@ from warrener.workflows.planning import (
     try_fixed_courses,
 )
 from warrener.workflows.recent import Recent
-from warrener.workflows.run_limits import concurrency_key, with_limits
+from warrener.workflows.run_limits import cached_behind_kept, concurrency_key, with_limits
 from warrener.workflows.templates.filters import Effort
 from warrener.workflows.templates.templates import (
     RUN_FIELDS,
@@ -169,6 +169,7 @@ class Definition:
             try_fixed(tasks, problems)
             _check_starts(definition, None if told else workflow, problems, is_inner=known is not None)
         problems.extend(_wrong_limits(tasks, children))
+        problems.extend(cached_behind_kept(tasks))
         whole = _whole(tasks, children)
         if known is None and whole > MOST_WITHIN and not accepted:
             says = f"with the workflows that it runs, it has {whole:,} tasks; {MOST_WITHIN:,} are taken at most"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from warrener.errors import InvalidWorkflow
@@ -10,7 +10,7 @@ from warrener.lanes import Lane, lane_in, limits_in, line_of, site_in
 from warrener.rules.limits import MOST_LIMITS, NAME, QUOTA, RUN, Use, uses_of, written
 from warrener.values.json_text import Json
 from warrener.values.problems import Path, Problem, sentences, show
-from warrener.workflows.planning import TaskPlan
+from warrener.workflows.planning import ParsedTask, TaskPlan
 from warrener.workflows.templates.filters import Budget, Effort
 from warrener.workflows.templates.templates import render
 
@@ -43,6 +43,20 @@ def with_limits(tasks: Sequence[TaskPlan], known: Mapping[str, Json], work: Effo
         if any(use.name in names for use in uses_of(limits_in(line))):
             lines[key] = with_uses(line, kept.values())
     return tuple(replace(task, lane=lines[task.lane, task.open_limits]) for task in tasks)
+
+
+def cached_behind_kept(tasks: Sequence[ParsedTask]) -> Iterator[Problem]:
+    """Yield the cached tasks whose leader could wait for a limit that the run of a follower keeps."""
+    cached = [task.plan for task in tasks if any("cache" in part for part in task.data.values())]
+    kept = {use.name for task in tasks for use in _uses(task.plan) if use.keep == RUN} if cached else set()
+    for task in cached:
+        for name in sorted(kept & {use.name for use in _uses(task)})[:1]:
+            says = f"a run that keeps the limit {name} could wait for a leader that needs it; write keep: task"
+            yield Problem(("tasks", task.name, "cache"), says)
+
+
+def _uses(task: TaskPlan) -> tuple[Use, ...]:
+    return (*uses_of(limits_in(task.lane)), *task.open_limits)
 
 
 def _named(use: Use, known: Mapping[str, Json], work: Effort, path: Path) -> Use:

@@ -107,7 +107,7 @@ def test_a_version_starts_once_when_it_is_first_good_enough_and_a_retracted_one_
     for path, result in [("b/2", "passed"), ("b/1", "passed"), ("a/1", "passed"), ("b/1", "warned")]:
         mill.client.check_dataset(path, {"range": result})
         mill.later()
-    assert (taken(mill), outcomes(mill)) == (["a/1 b/1"], ["taken", "withdrawn", "held", "taken"])
+    assert (taken(mill), outcomes(mill)) == (["a/1 b/1"], [*["filtered"] * 4, "taken", "withdrawn", "held", "taken"])
     assert ("Version 1 of b/1 has failed range, and is blocked.", False) in mill.alerted("data-check")
 
 
@@ -165,3 +165,15 @@ def test_entries_stay_for_a_paused_consumer_and_leave_after_it(mill: Mill) -> No
     mill.client.steer_consumer("trigger", "w", "resume")
     mill.later(days=8)
     assert (taken(mill), outcomes(mill), mill.client.dataset("a").newest[0].taken_by) == (["a/1"], [], mill.all_runs())
+
+
+def test_misspelt_wiring_is_warned_of_and_a_blocked_product_is_noted(mill: Mill) -> None:
+    run = mill.begin({"a": call(produces={"dataset": "orders", "checks": {"filled": "false"}})})
+    mill.end()
+    assert mill.task(run).message == "note: the check filled blocks orders"
+    workflow = {"workflow": "w", "on": {"datasets": "order"}, "params": {"day": 1}, "tasks": {"a": call()}}
+    assert "did you mean 'orders'" in mill.client.deploy(workflow).warnings[0]
+    assert (
+        "map.params.dya"
+        in mill.client.apply_sources({"sources": {"s": {"map": {"run": "w", "params": {"dya": 1}}}}}).warnings[0]
+    )

@@ -140,3 +140,19 @@ def test_urgency_is_lent_along_the_whole_graph_until_the_waiter_goes(mill: Mill)
     mill.begin(urgent)
     mill.hire(jobber("j", slots=3))
     assert [one.run for one in mill.orders] == [first, bulk, other]
+
+
+def test_at_least_holds_although_members_are_ignored(mill: Mill) -> None:
+    mill.put_up("up", schedule="@daily")
+    assert mill.task(waiter(mill, "TODAY-9..TODAY-3", at_least=5)).state == "upstream_failed"
+
+
+def test_the_times_that_a_backfill_has_before_it_are_expected_until_it_ends(mill: Mill) -> None:
+    mill.put_up("up", schedule="@daily")
+    backfill = mill.client.backfill("up", "2026-02-25", "2026-02-28")
+    mill.later()
+    run = waiter(mill, "TODAY-1")
+    assert mill.task(run).message == "it waits for up in TODAY-1"
+    mill.client.steer_backfill(backfill.id, "cancel")
+    mill.later()
+    assert (mill.task(run).state, mill.task(run).message) == ("ordered", None)

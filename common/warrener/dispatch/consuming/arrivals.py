@@ -52,7 +52,9 @@ def read_entry(rule: Mapping[str, Json], entry: EntryRow, work: Effort) -> ReadE
         path = "/".join([value["dataset"], *value["segments"]])
         patterns = frozenset(n for n, pattern in enumerate(rule["datasets"]) if fits(pattern, path))
         if not patterns or not body["from"] < grade(rule["needs"]) <= body["to"]:
-            return None
+            says = "a check blocks its version" if body["state"] == "blocked" else "its version is not checked yet"
+            is_announcement = patterns and entry.offset == value["offset"]
+            return found._replace(outcome=Uptake.FILTERED, detail=says) if is_announcement else None
         found = ReadEntry(entry, {"announcement": value, "partition": value["partition"]}, patterns, value["partition"])
     try:
         names = found.names or {"event": _event(body, rule["max_bytes"]), "headers": body["headers"]}

@@ -145,6 +145,12 @@ class AwaitedFile(_Sensor):
     file: ShortText
     done: ShortText | None = None
 
+    @model_validator(mode="after")
+    def _names_one(self) -> Self:
+        if "*" in self.file and OPEN not in self.file:
+            raise ValueError("a sensor knows no *; name one file, or its folder with stable: or done:")
+        return self
+
 
 class AwaitedUrl(_Sensor):
     """A URL that answers with 200."""

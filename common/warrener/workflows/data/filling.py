@@ -23,6 +23,7 @@ from warrener.workflows.templates.templates import Template, compile_expression,
 Context = Mapping[str, Json]
 _LONGEST = {"key": 200, "digest": 200}
 _LONGEST_TEXT, _LONGEST_CONDITIONS = 2_000, 256 * 1024
+_LONGEST_LINE = 120
 _A_PATH = 5_000
 _TERMS = ("resources", "options", "checkpoint", "once")
 """The fields of a section that do not change its result."""
@@ -132,3 +133,22 @@ def cache_key(cache: Json, body: Context, context: Context, run: RunRow, inputs:
             work = [key, body.get("outputs")]
     named = [run.project, cache["scope"], getattr(run, cache["scope"]), cache["version"], work]
     return hashlib.sha256(json.dumps(named, sort_keys=True).encode()).hexdigest()
+
+
+def waits_for(conditions: Json) -> str:
+    """Name filled conditions in a short line."""
+    line = f"it waits for {', '.join(map(_named, conditions))}"
+    return line if len(line) <= _LONGEST_LINE else f"{line[: _LONGEST_LINE - 1]}…"
+
+
+def _named(one: Json) -> str:
+    match sort := one["sort"]:
+        case "workflow":
+            return f"{one['workflow']} in {one['runs']}"
+        case "dataset" | "event":
+            return f"{'the event ' * (sort == 'event')}{''.join(one[sort][:1])}{' and more' * (len(one[sort]) > 1)}"
+        case "cache":
+            return "the cache"
+        case "answer":
+            return f"the job {one['id']}" if "id" in one else "its answer"
+    return str(one[sort]).partition("?")[0]

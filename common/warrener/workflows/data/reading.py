@@ -12,7 +12,7 @@ from pydantic import BaseModel, Field, ValidationError
 from warrener.kinds import Kind
 from warrener.rules.retries import PositiveDuration
 from warrener.values.json_text import Json, compact
-from warrener.values.problems import Path, Problem, findings, show
+from warrener.values.problems import Path, Problem, findings, printable, show
 from warrener.workflows.data.awaits import CONDITIONS, TEMPLATES, DataPath, Every, ShortText, TopicName, sort_of
 from warrener.workflows.templates.templates import Template, compile_expression, compile_template
 from warrener.workflows.written import Written, listed
@@ -65,7 +65,8 @@ def read_awaits(raw: Json, path: Path, problems: list[Problem]) -> list[dict[str
     found = []
     for place, one in _items(raw, MOST_CONDITIONS, (*path, "awaits"), problems):
         if (sort := sort_of(one)) is None:
-            says = f"expected a mapping with exactly one of {', '.join(CONDITIONS)}, got {show(one)}"
+            got = printable(", ".join(one)) if isinstance(one, dict) and one else show(one)
+            says = f"expected a mapping with exactly one of {', '.join(CONDITIONS)}, got {got}"
             problems.append(Problem(place, says))
         else:
             found.append(checked(CONDITIONS[sort], one, place, problems))
@@ -81,8 +82,12 @@ def read_data(fields: Mapping[str, Json], kind: Kind, path: Path, problems: list
             checked(Product, {"dataset": one} if isinstance(one, str) else one, at, problems) for at, one in products
         ],
     }
-    for name, model in (("cache", CacheFields), ("defer", DeferFields)):
-        if (raw := fields.get(name)) is not None and raw is not False:
+    for name, model, time in (("cache", CacheFields, "ttl"), ("defer", DeferFields, "timeout")):
+        if not isinstance(raw := fields.get(name), dict | bool | None):
+            problems.append(
+                Problem((*path, name), f"expected true, or a mapping such as {{{time}: 7d}}, got {show(raw)}")
+            )
+        elif raw is not None and raw is not False:
             data[name] = checked(model, {} if raw is True else raw, (*path, name), problems)
     data = {name: value for name, value in data.items() if value}
     problems.extend(Problem((*path, name), says) for name, says in _clashes(data, fields, kind))

@@ -141,6 +141,9 @@ def _replace(budget: Budget, value: Json, old: Json, new: Json) -> str:
 
 def _date(budget: Budget, value: Json, form: Json = "%Y-%m-%d") -> str:
     pattern = date_format(form)
+    if value is None:
+        how = "run.logical_time is null unless a schedule, or `warrener schedules trigger`, has started the run"
+        raise TemplateProblem(f"{_unfit('date', 'a date such as 2026-11-21', value)}; {how}")
     try:
         moment = datetime.fromisoformat(_worded(value, "date"))
     except ValueError:

@@ -68,6 +68,8 @@ def retract(
 
     with Client() as client:
         _tell(client.retract(dataset, version=version, reason=reason, project=project), as_json=as_json)
+    if not as_json:
+        typer.echo(f"Versions that were made from it stay: `warrener datasets show {dataset} --downstream`.")
 
 
 def check(

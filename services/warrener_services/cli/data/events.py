@@ -45,7 +45,7 @@ def register(app: typer.Typer) -> None:
 def ingest(
     source: Annotated[str, typer.Argument(metavar="SOURCE", help="A source; `warrener sources` lists them.")],
     events: Annotated[
-        list[str] | None, typer.Argument(metavar="[JSON]...", help="Default: each line of stdin.")
+        list[str] | None, typer.Argument(metavar="[JSON]...", help="Default: each line of stdin, as of `jq -c`.")
     ] = None,
     *,
     as_json: AsJson = False,
@@ -116,6 +116,8 @@ def complete(
     """End a deferred task."""
     from warrener.client.blocking import Client
 
+    if "/" in token:
+        raise Refused("this names a task, and no token; the task's program has got that from `warrener defer`")
     with Client() as client:
         answer = client.complete(token, json_of(output, "--output"), error=error)
     tell(answer, _FATES[answer.fate], as_json=as_json)

@@ -153,6 +153,10 @@ def _watch(client: Client, view: BackfillView, *, as_json: bool) -> None:
         say_aside(f"It goes on; `warrener backfills cancel {view.id}` ends it.")
         raise
     say_json(view) if as_json else say(progress(view))
+    if view.existing and not as_json:
+        say_aside(
+            f"Earlier runs count, also failed ones; `warrener schedules history {view.workflow}` has their states."
+        )
     if view.failed or view.refused or view.state == "cancelled":
         say_aside(f"`warrener schedules history {view.workflow} --before {stamp(view.ends_at)}` shows each fire.")
         raise typer.Exit(1)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from itertools import islice
 
 from warrener.client.views.data import (
     ConsumerSort,
@@ -23,6 +24,7 @@ from warrener.dispatch.topics import (
     topic,
 )
 from warrener.errors import Conflict, NotFound
+from warrener.store import Transaction
 from warrener.store.dispatch import (
     ConsumerRow,
     DispatchRows,
@@ -31,8 +33,12 @@ from warrener.store.dispatch import (
 from warrener.store.schedules import schedule_name
 from warrener.values.bounds import MANY, storable
 from warrener.values.json_text import Json
+from warrener.values.problems import sentences
 from warrener.workflows.data.consumers import MOST_SOURCES
+from warrener.workflows.fields.params import read_params
 from warrener.workflows.targets_file.described import changes
+from warrener.workflows.time.params import misfit_params
+from warrener_services.gateway.schedules.found import definition_in
 
 _MOST_DEAD = 10_000
 _SHOWN = 300
@@ -114,9 +120,21 @@ def apply(journal: Journal, rules: Mapping[str, Json], asked: SourcesAsked) -> S
         lines += changes({name: old[name]}, {name: rule}) if name in old else [f"+ {name}"]
         if rule != old.get(name) and not asked.dry_run:
             link_source(journal, name, rule, asked.by)
-        if (run := rule["map"].get("run")) and not journal.tx.schedules.load([schedule_name(rule["project"], run)]):
-            warnings.append(f"{name}: no workflow {run} is deployed; until it is, events become dead letters")
+        warnings += [
+            f"{name}: {says}; until that is mended, events become dead letters" for says in _misfits(journal.tx, rule)
+        ]
     return SourcesApplied(changes=lines, warnings=warnings)
+
+
+def _misfits(tx: Transaction, rule: Json) -> Sequence[str]:
+    """Return why a source cannot run its workflow."""
+    if (run := rule["map"].get("run")) is None:
+        return []
+    for row in tx.schedules.load([schedule_name(rule["project"], run)]).values():
+        if (definition := definition_in(tx, row.deployed)) is not None:
+            specs = read_params(definition.get("params") or {}, [])
+            return sentences([*islice(misfit_params(rule["map"]["params"], specs, ("map", "params")), 2)])
+    return [f"no workflow {run} is deployed"]
 
 
 def remove(journal: Journal, source: str) -> None:

@@ -9,7 +9,7 @@ from operator import attrgetter
 
 from warrener.client.views.schedules import DeployAsked, Deployed
 from warrener.dispatch.journal import Journal
-from warrener.dispatch.links import link_workflow, links_of, loops
+from warrener.dispatch.links import link_workflow, links_of, loops, misspelt
 from warrener.errors import Conflict, InvalidWorkflow, StoreRefused
 from warrener.ids import is_name
 from warrener.store import Changes, Transaction
@@ -53,11 +53,13 @@ async def deploy(gateway: Gateway, caller: Caller, project: str, asked: DeployAs
     warnings = await _tried(gateway, caller, version, definition)
     if definition.definition.get("notify"):
         warnings += await gateway.read(lambda tx: untold(tx, version.owner))
+    links = links_of(project, definition.definition)
+    warnings += await gateway.read(lambda tx: [*misspelt(tx.dispatch, project, links)])
     lines = await gateway.read(lambda tx: _changes(tx, old, version, definition))
     row = replace(old or ScheduleRow(version, name, home_shard(name, gateway.known_shards()), now), deployed=version)
 
     def write(journal: Journal) -> None:
-        if problems := [*loops(journal.rows, project, definition.name, links_of(project, definition.definition))]:
+        if problems := [*loops(journal.rows, project, definition.name, links)]:
             raise InvalidWorkflow(problems)
         if not asked.dry_run:
             if problems := missing_code(journal.tx, kept := definition_row(definition, now)):

@@ -59,7 +59,9 @@ class Around:
         met, asked = (self.wait_of(task, sort) for sort in (AWAITS, CACHE))
         if not task.attempt or (task.state is State.DEFERRED and task.cause != ANSWER):
             return ""
-        return (f" It has awaited {met.says}." if met else "") + (f" It is {asked.says}." if asked else "")
+        return (f" It has awaited {met.says}." if met else "") + (
+            f" It is {asked.says}." if asked and asked.says != task.message else ""
+        )
 
 
 def around_of(tx: Transaction, run: RunRow, tasks: Sequence[TaskRow]) -> Around:

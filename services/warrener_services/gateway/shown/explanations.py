@@ -298,6 +298,8 @@ def _start(task: TaskRow) -> str:
     if app and task.kind == Kind.JOB:
         settings = f"WARRENER_TARGET={app.replace(OF_ACCOUNT, ' WARRENER_ACCOUNT=', 1)}"
         return f"start `warrener serve {PROGRAMS[task.kind]}`, or `warrener up`, with {settings}"
+    if app and f'"{app}.launch"' in task.section:
+        return f"name {app} in the file WARRENER_FRAMEWORKS of `warrener serve frameworks`, or of `warrener up`"
     if app:
         return f"start the program that has `Worker({app!r})`, or `warrener up --app` with its module"
     return f"start one with `warrener serve {PROGRAMS[task.kind]}`"

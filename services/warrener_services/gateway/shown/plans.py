@@ -30,6 +30,11 @@ from warrener_services.gateway.shown.wording import listed, span
 
 _SHOWN = 200
 _MOST_ATTEMPTS = 10**9
+_OUTSIDE = {
+    "awaits": "begins only when its `awaits` are met",
+    "cache": "takes next to no time if the cache has its result",
+    "defer": "may wait for an answer from outside",
+}
 
 
 def plan_view(outlook: Outlook, definition: Definition, plan: Plan, run: RunRow, warnings: Sequence[str]) -> PlanView:
@@ -37,7 +42,7 @@ def plan_view(outlook: Outlook, definition: Definition, plan: Plan, run: RunRow,
     lengths_s = [_length_s(task, outlook.means_s(plan.name)) for task in plan.tasks]
     shown, limits = plan.tasks[:_SHOWN], {one.name: one for one in limit_views(outlook.tx)}
     placed = [_placed(outlook, task, run, lengths_s[task.n]) for task in shown]
-    hindrances = [[*_hindrances(outlook, task, run, limits)] for task in shown]
+    hindrances = [[*_hindrances(outlook, task, run, limits), *_outside(task, "awaits")] for task in shown]
     stopped = {task.n for task in shown if hindrances[task.n] or placed[task.n].get("best") == ""}
     # The longest path from the beginning is the upward rank of the reversed graph.
     graph = successors_of([task.needs for task in plan.tasks])
@@ -61,8 +66,15 @@ def plan_view(outlook: Outlook, definition: Definition, plan: Plan, run: RunRow,
             key=itemgetter(0),
         )
         bound = f"It takes at least {span(timedelta(seconds=min(seconds, 1e12)))}, because of {reason}."
-    told = list(dict.fromkeys((*warnings, *chain(*hindrances), *_warnings(outlook, plan, run))))[:_SHOWN]
+    others = [says for task in shown for says in _outside(task, "cache", "defer")]
+    told = list(dict.fromkeys((*warnings, *chain(*hindrances), *others, *_warnings(outlook, plan, run))))[:_SHOWN]
     return PlanView(workflow=plan.name, tasks=tasks, left_out=len(plan.tasks) - len(tasks), bound=bound, warnings=told)
+
+
+def _outside(task: TaskPlan, *fields: str) -> list[str]:
+    """Say how the times of a task depend on the world outside its run."""
+    data = {**task.section.get("data", {}), **task.section.get("item_data", {})} if task.policy.dispatched else {}
+    return [f"{task.name} {_OUTSIDE[field]}" for field in fields if field in data]
 
 
 def _length_s(task: TaskPlan, means_s: Mapping[str, float]) -> float:

@@ -70,7 +70,7 @@ def _wake(tick: Tick, row: TaskRow, wakeup: Wakeup) -> None:
 
 def _go_on(tick: Tick, row: TaskRow, packed: dict[str, Any], **passed: Json) -> None:
     note_passed(tick, row, packed, ticket=None, **passed)
-    tick.move(row, Move.UNDEFER, cause=as_approved(row) if row.cause == CACHE else None)
+    tick.move(row, Move.UNDEFER, cause=as_approved(row) if row.cause == CACHE else None, message=None)
     stand_in_line(tick, row)
 
 

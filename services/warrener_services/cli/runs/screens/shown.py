@@ -185,7 +185,8 @@ def remark(task: TaskView) -> str:
     if task.progress is not None and task.state in HELD:
         return how_far(task.progress)
     told = task.message or ("" if task.state in IN_FLIGHT else task.cause) or ""
-    return "" if task.state is State.SUCCEEDED or told == task.state else failure_line(told, fitting(_MESSAGE))
+    is_plain = task.state is State.SUCCEEDED and not told.startswith(("note: ", "from the cache"))
+    return "" if is_plain or told == task.state else failure_line(told, fitting(_MESSAGE))
 
 
 def progress(items: ItemsView) -> str:

@@ -42,14 +42,21 @@ def succeed(tick: Tick, row: TaskRow, how: Move, **fields: Any) -> None:
     """Let a task succeed by its work. It fails instead if its products cannot be named."""
     if "dispatched" in row.policy:
         try:
-            _hand_over(tick, row, packed_of(row), fields.get("output") or "null")
+            packed = packed_of(row)
+            notes = _hand_over(tick, row, packed, fields.get("output") or "null")
+            if "defer" in packed["data"] and how is Move.SUCCEED and "errand" not in packed["passed"]:
+                notes.append("it has not asked to be deferred, as `warrener defer` does")
+            if notes:
+                fields["message"] = f"note: {notes[0]}"
         except TaskFailed as error:
             how = Move.CONFIRM_CANCEL if row.state is State.CANCELLING else Move.FAIL
             fields |= {"cause": Cause.TEMPLATE, "message": f"task '{row.name}', {error}", "output": None}
     tick.move(row, how, **fields)
 
 
-def _hand_over(tick: Tick, row: TaskRow, packed: Mapping[str, Any], output: str) -> None:
+def _hand_over(tick: Tick, row: TaskRow, packed: Mapping[str, Any], output: str) -> list[str]:
+    """Tell the dispatcher of products and results; return a sentence for each check that has not passed."""
+    made = []
     if products := packed["data"].get("produces"):
         context = {
             **context_of(packed, tick.ends_of(row.run, packed)),
@@ -68,3 +75,9 @@ def _hand_over(tick: Tick, row: TaskRow, packed: Mapping[str, Any], output: str)
         tick.memo(About.PRODUCED, row.project, compact(made))
     if "leads" in packed["passed"]:
         tick.memo(About.MADE, task_name(row.ref), output)
+    checks = sorted((result, one["dataset"], name) for one in made for name, result in one["checks"].items())
+    return [
+        f"the check {name} {'blocks' if result == 'failed' else 'warns of'} {path}"
+        for result, path, name in checks
+        if result != "passed"
+    ]

@@ -20,7 +20,7 @@ from warrener.store.dispatch import About
 from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
 from warrener.values.json_text import Json, compact
-from warrener.workflows.data.filling import cache_key, conditions_of
+from warrener.workflows.data.filling import cache_key, conditions_of, waits_for
 from warrener.workflows.fields.policy import APPROVED, is_said, policy_of
 from warrener.workflows.packed import Ends, context_of, rendered
 from warrener_services.scheduler.tick.tick import Tick
@@ -71,7 +71,7 @@ def begin_wait(tick: Tick, row: TaskRow, packed: dict[str, Any], sort: str, cond
         "conditions": conditions, "priority": priority, "deadline_at": deadline_at.isoformat(), "path_s": path_s,
     }  # fmt: skip
     note_passed(tick, row, packed, ticket=ticket)
-    tick.move(row, Move.DEFER, cause=sort, message=None, due_at=None, boot=None)
+    tick.move(row, Move.DEFER, cause=sort, message=waits_for(conditions), due_at=None, boot=None)
     tick.memo(About.WAIT, f"{task_name(row.ref)}/{sort}", compact(fields))
 
 
