@@ -6,6 +6,7 @@ import json
 from dataclasses import dataclass, field, fields
 from typing import NamedTuple
 
+from warrener.runs import COUNTS_AS_FAILED
 from warrener.states import State
 
 
@@ -54,6 +55,11 @@ class TaskSeen:
     kind: str
     exit_code: int | None
     message: str | None = field(compare=False)
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the task fails its run: by itself, or by another run that it awaits."""
+        return self.state in COUNTS_AS_FAILED or (self.state is State.UPSTREAM_FAILED and self.cause == "awaits")
 
     @property
     def closes(self) -> bool:
