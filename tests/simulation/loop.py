@@ -21,6 +21,8 @@ from threadless import Threadless
 
 MAX_STEPS = 400_000
 
+START_S = 1000.0
+
 
 class Life:
     """One life of one simulated program."""
@@ -71,7 +73,7 @@ class SimLoop(Threadless):
 
     def __init__(self, rng: Random, *, shuffled: bool = False) -> None:
         super().__init__()
-        self.now_s = 1000.0
+        self.now_s = START_S
         self.steps = 0
         self.serials = itertools.count(1)
         self.on_step: Callable[[Life | None], None] = lambda life: None

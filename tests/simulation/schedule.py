@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import timedelta
 from random import Random
 
+from simulation.loop import START_S
 from simulation.store import BEGIN, Disk
 from warrener.rules.time.rhythms import JUST
 from warrener.store import Changes, Transaction
@@ -14,6 +15,7 @@ from warrener.workflows.definition import Definition
 from warrener.workflows.submission import definition_row
 from warrener.workflows.time.reading import rule_text
 
+_START = BEGIN + timedelta(seconds=START_S - 1)  # a multiple of the step
 _NAME, _STEP, _FIRES = "default/timed", timedelta(seconds=9), 5
 _NEVER = {
     "a logical time has two runs": "runs WHERE origin NOT NULL GROUP BY logical_time HAVING count(*) > 1",
@@ -31,22 +33,22 @@ def deploy(seed: int, shards: int, tx: Transaction) -> None:
     """Deploy the workflow of a seed, unless that is done; its backfill competes with the clock."""
     rng = Random(f"schedule {seed}")
     schedule = {
-        "every": _STEP.seconds, "from": stamp(BEGIN + _STEP), "until": stamp(BEGIN + (_FIRES + 1) * _STEP), "late": 4,
-        "misfire": rng.choice(("skip", "latest", "all")), "jitter": rng.choice((0, 5)),
+        "every": _STEP.seconds, "from": stamp(_START + _STEP), "until": stamp(_START + (_FIRES + 1) * _STEP),
+        "late": 4, "misfire": rng.choice(("skip", "latest", "all")), "jitter": rng.choice((0, 5)),
         "overlap": rng.choice(("queue", "skip", "replace_waiting", "cancel_running", "allow")),
     }  # fmt: skip
     top = {"workflow": "timed", "schedule": schedule, **rng.choice(({}, {"concurrency": {"key": "timed"}}))}
     definition = Definition.parse(
         {**top, "params": {"p": 0}, "tasks": {"t0": {"call": {"function": "app.f"}, "retry": 0}}}
     )
-    version = DeployedRow(_NAME, 1, definition.digest, rule_text(top), BEGIN, "tester", "tester", BEGIN)
+    version = DeployedRow(_NAME, 1, definition.digest, rule_text(top), _START, "tester", "tester", _START)
     if not tx.schedules.load([_NAME]):
         shard = home_shard(_NAME, shards)
-        tx.write(Changes(definitions=[definition_row(definition, BEGIN)], stirred=[(shard, _NAME)]))
+        tx.write(Changes(definitions=[definition_row(definition, _START)], stirred=[(shard, _NAME)]))
         tx.schedules.deploy(version, shard)
-        span = BEGIN, BEGIN + 2 * _STEP
+        span = _START, _START + 2 * _STEP
         tx.schedules.add_backfill(
-            BackfillRow(version, "b", *span, 1, False, False, "batch", 2, "", BEGIN, BEGIN - JUST)
+            BackfillRow(version, "b", *span, 1, False, False, "batch", 2, "", _START, _START - JUST)
         )
 
 
