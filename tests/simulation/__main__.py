@@ -17,7 +17,7 @@ def main() -> int:
     options = _options()
     if options.seed is not None:
         return _replay(options)
-    seeds = range(options.first, options.first + options.seeds)
+    seeds = range(options.first, options.first + options.seeds * options.step, options.step)
     begun_s = time.monotonic()
     failed: list[Result] = []
     steps = 0
@@ -62,6 +62,7 @@ def _options() -> argparse.Namespace:
     )
     parser.add_argument("--seeds", type=int, default=1000, help="how many (default 1,000)")
     parser.add_argument("--first", type=int, default=0, help="the first seed (default 0)")
+    parser.add_argument("--step", type=int, default=1, help="between seeds; --first 2 --step 3: those with data")
     parser.add_argument("--seed", type=int, help="replay this one alone")
     parser.add_argument("--trace", action="store_true", help="show what happens, line by line; with --seed")
     parser.add_argument("--processes", type=int, default=os.cpu_count(), help="default: one per core")

@@ -9,6 +9,7 @@ from typing import Any
 import joining
 from simulation.course import Course
 from simulation.damage import Damage
+from simulation.data.checks import DataChecks
 from simulation.loop import SimLoop
 from simulation.seen import RUNS, TASKS, RunSeen, TaskSeen
 from simulation.store import LIMITS, Disk
@@ -61,6 +62,7 @@ class Checks:
         self.reopened: set[str] = set()
         """Runs that a person gave another go."""
         self._course = Course(disk.connection, self.reopened, loop.violate)
+        self.data: DataChecks | None = None
         ledger.on_order = self._course.ordered
 
     # ── what clients see ─────────────────────────────────────────────────────────────────────────────────────
@@ -80,6 +82,8 @@ class Checks:
         if changes == self._changes:
             return
         self._changes = changes
+        if self.data is not None:
+            self.data.committed()
         for ref in list(self._ledger.doing):
             self._ledger.check(ref)
         rows = [self._disk.connection.execute(query).fetchall() for query in (RUNS, TASKS, *_BESIDES)]
@@ -148,7 +152,10 @@ class Checks:
         self._check_result(name, task)
 
     def _check_result(self, name: str, task: TaskSeen) -> None:
-        if task.state is State.SUCCEEDED and task.attempt and task.kind != "workflow" and not task.reads:
+        if task.state is State.SUCCEEDED and (task.message or "").startswith("from the cache"):
+            if json.loads(task.output) not in self._ledger.results:
+                self._violate(f"the cache gave {name} the output {task.output}, which no leader gave")
+        elif task.state is State.SUCCEEDED and task.attempt and task.kind != "workflow" and not task.reads:
             ref = AttemptRef(RunId(task.run), task.n, task.attempt)
             output = json.loads(task.output or "null")
             if output not in (BY_HAND, *self._ledger.outputs.get(ref, ())):
@@ -236,7 +243,7 @@ class Checks:
             bad = [task for task in over if task.state not in (State.SUCCEEDED, State.SKIPPED)]
             name, state = f"{run}/{n}", own[n].state
             may_ask = '"approve"' in own[n].policy and own[n].cause != "approved"  # again, before it has a new list
-            if is_open != (state is State.DEFERRED) and (is_open or not may_ask):
+            if is_open != (state is State.DEFERRED) and (is_open or not (may_ask or own[n].cause == "awaits")):
                 self._violate(f"the map {name} is {state}, and its items are {'open' if is_open else 'closed'}")
             if is_open and (made, ended, failed) != (len(items), len(over), len(bad)):
                 found = (len(items), len(over), len(bad))
@@ -291,6 +298,10 @@ class Checks:
         return sorted(
             {task.run for task in self._tasks.values() if task.state is State.UNREACHABLE and task.due_at is None}
         )
+
+    def following(self) -> set[str]:
+        """Name the runs with tasks that wait for the leader of a key."""
+        return {task.run for task in self._tasks.values() if (task.state, task.cause) == ("deferred", "cache")}
 
     def asking(self) -> list[tuple[str, str]]:
         """Name the tasks that wait for an answer, each with its run."""

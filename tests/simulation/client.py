@@ -11,6 +11,7 @@ from typing import Any, Literal
 from simulation import schedule
 from simulation.broker import SimBroker
 from simulation.checks import BY_HAND, Checks
+from simulation.data import outside
 from simulation.store import SimStore
 from simulation.trace import Trace
 from warrener.broker import Message, Queue
@@ -203,6 +204,9 @@ class Client:
 
     async def deploy(self, seed: int) -> None:
         await self._write(lambda tx: schedule.deploy(seed, self._shards, tx))
+
+    async def feed(self) -> None:
+        await outside.feed(self._gateway, self._rng)
 
     async def drain(self, worker: str) -> None:
         await self._write(lambda tx: tx.restraints.drain(Drain("worker", worker, "somebody", "", self._now())))

@@ -9,6 +9,8 @@ from typing import Any
 
 from simulation.broker import SimSubscription
 from simulation.loop import LIFE
+from warrener.dispatch import memos
+from warrener.dispatch.journal import Journal
 from warrener.errors import StoreUnavailable
 from warrener.messages.reports import Reports
 from warrener.states import HELD, Move, State
@@ -17,6 +19,7 @@ from warrener.worker.owners.leases import Leases
 from warrener.workflows.throttles import Throttle
 from warrener_services.scheduler import engine
 from warrener_services.scheduler.acts import claims, heartbeats, reports
+from warrener_services.scheduler.acts.dispatch import waiting
 from warrener_services.scheduler.acts.flow import intents, successors
 from warrener_services.scheduler.acts.placing import bodies
 from warrener_services.scheduler.loop.rounds import Rounds
@@ -175,6 +178,28 @@ def _pass_nothing_over() -> Sequence[Patch]:
     return [(intents, "_pass_over", lambda *_: None)]
 
 
+def _let_all_lead() -> Sequence[Patch]:
+    """Give each run keys of its own in the cache."""
+    return [(waiting, "cache_key", lambda cache, body, context, run, inputs: run.id + cache["key"])]
+
+
+def _wake_no_wait() -> Sequence[Patch]:
+    """Keep the news of a turn from the waits."""
+    right = Journal.close
+
+    def close(journal: Journal) -> None:
+        journal.news.clear()
+        right(journal)
+
+    return [(Journal, "close", close)]
+
+
+def _drop_watched_events() -> Sequence[Patch]:
+    """Keep only the first three events of a tick for a subscription."""
+    right = memos.keep_events
+    return [(memos, "keep_events", lambda journal, name, lines: right(journal, name, lines[:3]))]
+
+
 MUTATIONS: dict[str, Callable[[], Sequence[Patch]]] = {
     "grant-twice": _grant_twice,
     "apply-late-reports": _apply_late_reports,
@@ -193,6 +218,9 @@ MUTATIONS: dict[str, Callable[[], Sequence[Patch]]] = {
     "fail-at-checkpoints": _fail_at_checkpoints,
     "grow-nothing": _grow_nothing,
     "pass-nothing-over": _pass_nothing_over,
+    "let-all-lead": _let_all_lead,
+    "wake-no-wait": _wake_no_wait,
+    "drop-watched-events": _drop_watched_events,
 }
 
 

@@ -43,6 +43,8 @@ class Doing:
     life: Life | None
     """None: a runner does it."""
     assignment: Assignment | None
+    key: str | None = None
+    """Of the cache. None also if the attempt may outlive its lease, by `on_lost`."""
 
     @property
     def claimed(self) -> bool:
@@ -57,6 +59,8 @@ class Ledger:
         self.doing: dict[TaskRef, list[Doing]] = {}
         self.claimed_starts: dict[AttemptRef, str] = {}
         self.outputs: dict[AttemptRef, list[Any]] = {}
+        self.results: list[Any] = []
+        """The outputs that the cache may have."""
         self.numbers = 0
         self.on_order: Callable[[Order], None] = lambda order: None
         """Hears of each order whose work begins."""
@@ -64,7 +68,7 @@ class Ledger:
     def begin(self, order: Order, worker: str, life: Life | None, assignment: Assignment | None) -> Doing:
         self.on_order(order)
         ref = order.ref
-        doing = Doing(ref, worker, life, assignment)
+        doing = Doing(ref, worker, life, assignment, _key_of(order) if order.on_lost == "retry" else None)
         self._trace.add(worker, "begin", ref, "claimed" if doing.claimed else "direct")
         if doing.claimed:
             if ref in self.claimed_starts:
@@ -72,6 +76,9 @@ class Ledger:
             self.claimed_starts[ref] = worker
         self.doing.setdefault(ref.task, []).append(doing)
         self.check(ref.task)
+        alike = [one for some in self.doing.values() for one in some if one.key == doing.key and self._counts(one)]
+        if doing.key and len(alike) > 1:
+            self._loop.violate(f"two attempts of one key are at work: {alike[0].ref} and {alike[1].ref}")
         return doing
 
     def end(self, doing: Doing, what: str) -> None:
@@ -92,6 +99,8 @@ class Ledger:
             names = ("a", "ab", "b", "")[self.numbers % 4]
             output["tasks"] = {f"{order.task_name}-{name}": {"call": {"function": "app.f"}} for name in names}
         self.outputs.setdefault(order.ref, []).append(output)
+        if _key_of(order):
+            self.results.append(output)
         return output
 
     def died(self, life: Life) -> None:
@@ -119,6 +128,11 @@ class Ledger:
     def _counts(self, doing: Doing) -> bool:
         life = doing.life
         return life is None or (not life.frozen and self._loop.now_s - life.thawed_s > AWAKE_S)
+
+
+def _key_of(order: Order) -> str | None:
+    key: str | None = (order.body.get("args") or order.body.get("env") or {}).get("KEY")
+    return key
 
 
 class _Foreign(BaseException):

@@ -17,7 +17,7 @@ _PLACED = (
 _APPROVALS = (True, True, {"timeout": "6s"}, {"timeout": "6s", "default": "approve"})
 
 
-def workflow(rng: Random) -> dict[str, Any]:
+def workflow(rng: Random, *, with_data: bool = False) -> dict[str, Any]:
     """Draw a workflow; two in three have branches."""
     names = [f"t{n}" for n in range(rng.randint(1, 5))]
     draw = _branched if rng.random() < 2 / 3 else _plain
@@ -25,9 +25,27 @@ def workflow(rng: Random) -> dict[str, Any]:
         drawn = {"workflow": "sim", "version": "1", **draw(rng, names)}
         if rng.random() < 0.15:
             drawn["concurrency"] = {"key": "one", "max": 2}
+        for task in drawn["tasks"].values() if with_data else ():
+            _add_data(rng, task)
         with suppress(InvalidWorkflow):  # such as a join that would always be skipped
             Definition.parse(drawn)
             return drawn
+
+
+def _add_data(rng: Random, task: dict[str, Any]) -> None:
+    """Perhaps let a task wait, produce, or ask the cache; its work is told its key."""
+    n, key = rng.randrange(2), rng.choice("aab")
+    if rng.random() < 0.35:
+        certain = {"dataset": f"raw/{n + 1}"}, {"event": "bell", "key": str(n)}
+        task["awaits"] = [rng.choice((*certain, {"dataset": f"made/{n}", "timeout": "40s"}))]
+    if rng.random() < 0.3:
+        task["produces"] = [f"made/{n}"]
+    if rng.random() < 0.6 and ("call" in task or "job" in task):
+        task["cache"] = {"key": key, "ttl": rng.choice(("1s", "1s", "1d"))}
+        if "call" in task:
+            task["call"]["args"]["KEY"] = key
+        else:
+            task["job"]["env"] = {"KEY": key}
 
 
 def _plain(rng: Random, names: list[str]) -> dict[str, Any]:

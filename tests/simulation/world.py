@@ -26,6 +26,8 @@ from simulation.broker import OUTSIDE, Hub, SimBroker
 from simulation.checks import Checks
 from simulation.client import Client
 from simulation.damage import Damage
+from simulation.data import outside
+from simulation.data.checks import DataChecks
 from simulation.faults import Faults
 from simulation.loop import LIFE, Life, SimLoop, Violation
 from simulation.schedule import faults_of_ledger
@@ -42,6 +44,8 @@ from warrener.messages.keys import ClaimKey, Keys, OrderSigner, SubmitKey
 from warrener.messages.topology import CONTROL
 from warrener.messages.wire import encode
 from warrener.store.intents import EVERYTHING
+from warrener.stores.sql import SqlStore
+from warrener.stores.sqlite import Inline
 from warrener.worker.host.load import LoadThresholds, Sample
 from warrener.worker.identity import Identity
 from warrener.worker.life import Manners
@@ -162,6 +166,9 @@ class World:
         self.hub = Hub(self.loop, Random(f"broker {self.seed}"), self.faults, self.trace)
         self._gossip_link = self.hub.connect(Life("gossip"))
         self._people()
+        if self.seed % 3 == 2:
+            await SqlStore(Inline(self.disk.engine)).transact(outside.set_up)
+            self.checks.data = DataChecks(self.disk.connection, self.loop, self.checks.reopened)
         for program in self.programs:
             self._start(program)
         client = self._admin = self._client()
@@ -181,7 +188,10 @@ class World:
         if not self.deletes_queues:
             await self._until("confirmed submissions are not there", FINAL_WITHIN_S, lambda: self._unknown(client))
             await self._until("not final", FINAL_WITHIN_S, lambda: self._ensure_final(client))
-        await self._until("the ledger is wrong", FINAL_WITHIN_S, lambda: faults_of_ledger(self.disk))
+        if self.seed % 3 == 1:
+            await self._until("the ledger is wrong", FINAL_WITHIN_S, lambda: faults_of_ledger(self.disk))
+        if data := self.checks.data:
+            await self._until("the data are wrong", FINAL_WITHIN_S, lambda: self._ensure_final(client) or data.faults())
         await self._until("left over", QUIET_WITHIN_S, self._left_over)
         gossip.cancel()
         listening.cancel()
@@ -197,7 +207,7 @@ class World:
 
     def _unhurt(self) -> list[str]:
         """Name what is not final although no row of it is damaged."""
-        stuck = self.checks.with_those_around({*self.checks.held(), *self.damage.runs})
+        stuck = self.checks.with_those_around({*self.checks.held(), *self.checks.following(), *self.damage.runs})
         stuck |= self.checks.queued_behind(stuck)
         return [run for run in self.checks.unfinished() if run.split()[0] not in stuck]
 
@@ -296,8 +306,10 @@ class World:
         number = 0
         if self.seed % 3 == 1:
             self._errand_tasks.append(asyncio.ensure_future(client.deploy(self.seed)))
+        if self.checks.data:
+            self._errand_tasks.append(asyncio.ensure_future(client.feed()))
         for _ in range(rng.randint(2, 5)):
-            workflow = workflows.workflow(rng)
+            workflow = workflows.workflow(rng, with_data=bool(self.checks.data))
             keys = [f"key-{number + n}" for n in range(rng.choice((1, 1, 2)))]
             number += len(keys)
             errand = self._errand(client, workflow, keys, rng.uniform(0, 40))

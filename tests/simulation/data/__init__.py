@@ -1,0 +1,1 @@
+"""Data sets, events, waits and the cache, in every third seed."""

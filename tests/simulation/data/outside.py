@@ -1,0 +1,91 @@
+"""Triggers and sources, and the world that feeds them. In the end it has sent all that tasks await for ever."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from random import Random
+from typing import Any
+
+from simulation.store import BEGIN
+from warrener.client.views.data import (
+    AnnouncementsAsked,
+    DeadLettersAsked,
+    InvalidationAsked,
+    SourcesAsked,
+    SubscriptionAsked,
+)
+from warrener.dispatch.journal import turn_at
+from warrener.dispatch.links import link_workflow
+from warrener.errors import Unavailable
+from warrener.store import Changes, Transaction
+from warrener.store.schedules import DeployedRow
+from warrener.values.json_text import compact
+from warrener.workflows.data.consumers import checked_sources
+from warrener.workflows.definition import Definition
+from warrener.workflows.submission import definition_row
+from warrener_services.gateway.data import consumers, ingesting, watching
+from warrener_services.gateway.gateway import Gateway
+from warrener_services.gateway.routes.data import cache, datasets, events
+
+WATCHER = "watch:default/all"
+_CALL = {"call": {"function": "app.f"}}
+_TRIGGERS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
+    "each": ({"datasets": ["raw/*"]}, {**_CALL, "produces": ["made/0"]}),
+    "batch": ({"datasets": ["raw/*"], "consume": "batch", "batch": {"max": 2, "wait": "9s"}}, _CALL),
+    "latest": ({"datasets": ["made/0"], "consume": "latest"}, _CALL),
+}
+_SOURCES = {
+    "feed": {"filter": "event.n >= 0", "key": "event.n", "map": {"announce": "raw/{{ event.n }}"}},
+    "bells": {"throttle": {"max": 1, "per": "7s"}, "map": {"signal": "bell", "key": "{{ event.n }}"}},
+}
+EVENTS = {"feed": [0, 1, 1, -1, None], "bells": [0, 1]}
+"""The `n` of each event; None stands for one that is no JSON."""
+OUTCOMES = {"feed": ["dead", "double", "filtered", "taken", "taken"], "bells": ["taken", "taken"]}
+RAW = ["0", "1", "2"]
+
+
+def set_up(tx: Transaction) -> None:
+    """Deploy the triggers, apply the sources, and subscribe to all events."""
+    with turn_at(tx, BEGIN) as journal:
+        for name, (on, task) in _TRIGGERS.items():
+            one = Definition.parse({"workflow": name, "on": on, "tasks": {"t0": task}})
+            version = DeployedRow(f"default/{name}", 1, one.digest, None, BEGIN, "tester", "tester", BEGIN)
+            tx.write(Changes(definitions=[definition_row(one, BEGIN)]))
+            tx.schedules.deploy(version, 0)
+            link_workflow(journal, version, one.definition)
+        asked = SourcesAsked(file={"sources": _SOURCES}, by="tester")
+        consumers.apply(journal, checked_sources(asked.file), asked)
+        watching.subscribe(journal, "default", WATCHER, SubscriptionAsked())
+
+
+async def feed(gateway: Gateway, rng: Random) -> None:
+    """Send events, announce, pause a trigger and empty the cache; repeat each request until it is answered."""
+
+    async def in_turn(*requests: Callable[[], Awaitable[object]]) -> None:
+        for request in requests:
+            await asyncio.sleep(rng.uniform(0, 50))
+            while True:
+                try:
+                    await request()
+                    break
+                except Unavailable:
+                    await asyncio.sleep(1)
+
+    announced = AnnouncementsAsked(announcements=[{"dataset": "raw/2", "key": "once"}], by="tester")
+    steer = partial(events.steer_consumer, "trigger", rng.choice([*_TRIGGERS]), project="default", gateway=gateway)
+    await asyncio.gather(
+        *(
+            in_turn(*[partial(ingesting.store, gateway, source, [_event(place, n)])] * rng.choice((1, 2)))
+            for source, numbers in EVENTS.items()
+            for place, n in enumerate(numbers)
+        ),
+        in_turn(partial(datasets.announce, announced, "default", gateway)),
+        in_turn(*(partial(steer, what, DeadLettersAsked(by="tester")) for what in ("pause", "resume"))),
+        in_turn(*[partial(cache.invalidate, InvalidationAsked(older_than_s=0), "default", gateway)] * rng.randrange(3)),
+    )
+
+
+def _event(place: int, n: int | None) -> ingesting.RawEvent:
+    return ingesting.RawEvent(b"no JSON" if n is None else compact({"n": n}).encode(), str(place), {})
