@@ -23,3 +23,12 @@ def test_every_run_of_a_shape_is_accounted_for(shape: str) -> None:
     sums = json.loads(done.stdout.splitlines()[-1])
     assert (sums["accepted"], sums["lost"], sums["doubled"]) == (5, 0, 0)
     assert sums["succeeded"] + sums["failed"] == 5
+
+
+def test_every_fire_announcement_and_run_is_accounted_for() -> None:
+    command = [sys.executable, "-m", "trials.orchestrator", "--on", "embedded", "--runs", "4", "--shape", "datasets"]
+    command += ["--fail", "0.5", "--twice", "1", "--timeout", "60"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
+    assert done.returncode == 0, done.stderr
+    sums = json.loads(done.stdout.splitlines()[-1])
+    assert [sums[name] for name in ("fires", "events", "announcements", "succeeded", "failed")] == [2, 10, 14, 10, 2]

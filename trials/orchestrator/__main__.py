@@ -21,17 +21,21 @@ from trials.record.verdict import ENDS, Verdict
 from trials.servers.process import end_with_all_that_was_started
 from warrener.broker import Broker
 from warrener.brokers import open_broker
+from warrener.client.on_asyncio import AsyncClient
 from warrener.messages.keys import read_submit_key
 from warrener.runtime.logs import configure_logs
 from warrener.settings import Settings
 
 from .campaign import campaign
+from .datasets import DataCampaign
 
 
 def main() -> int:
     options = _options()
     configure_logs("warning")
     end_with_all_that_was_started()
+    if options.shape == "datasets":
+        return asyncio.run(_run_datasets(options))
     verdict = asyncio.run(_run(options))
     for sentence in verdict.complaints[:50]:
         print(sentence, file=sys.stderr)
@@ -60,6 +64,22 @@ async def _run(options: argparse.Namespace) -> Verdict:
         return check(history.path)
 
 
+async def _run_datasets(options: argparse.Namespace) -> int:
+    with tempfile.TemporaryDirectory(prefix="warrener-orchestrator-") as name:
+        folder, shares = Path(name), Shares(fail=options.fail, twice=options.twice)
+        await asyncio.to_thread(folder.chmod, 0o755)
+        async with (
+            _deployment(options.on, folder, with_gateway=True) as (broker, settings),
+            AsyncClient(None if options.on == "settings" else settings.listen_url) as client,
+        ):
+            data = DataCampaign(broker, client, Random(options.seed), shares)
+            sums, complaints = await data.run(options.runs, rate=options.rate, timeout_s=options.timeout)
+    for sentence in complaints[:50]:
+        print(sentence, file=sys.stderr)
+    print(json.dumps(sums))
+    return 1 if complaints else 0
+
+
 def _load(options: argparse.Namespace, history: Path | None) -> list[Request]:
     shares = Shares(
         fail=options.fail, slow=options.slow, cancel=options.cancel, twice=options.twice, slow_s=(options.slow_s,) * 2
@@ -69,12 +89,14 @@ def _load(options: argparse.Namespace, history: Path | None) -> list[Request]:
 
 
 @asynccontextmanager
-async def _deployment(where: str, folder: Path) -> AsyncIterator[tuple[Broker, Settings]]:
+async def _deployment(
+    where: str, folder: Path, *, with_gateway: bool = False
+) -> AsyncIterator[tuple[Broker, Settings]]:
     """Give a broker with a deployment behind it: in this process, on private servers, or the one of WARRENER_BROKER."""
     if where == "embedded":
         from trials.servers.embedded import embedded
 
-        async with embedded(folder / "state", slots=4) as running:
+        async with embedded(folder / "state", slots=4, with_gateway=with_gateway) as running:
             yield running.broker, running.settings
     elif where == "fleet":
         from trials.servers.stack import Fleet
@@ -82,7 +104,7 @@ async def _deployment(where: str, folder: Path) -> AsyncIterator[tuple[Broker, S
         fleet = Fleet(folder / "fleet")
         await asyncio.to_thread(fleet.__enter__)
         try:
-            fleet.start("scheduler", "job_submission")
+            fleet.start("scheduler", "job_submission", *["gateway"] * with_gateway)
             settings = Settings.read(state=fleet.state, broker=fleet.rabbitmq.url)
             async with _connected(settings) as broker:
                 yield broker, settings
@@ -125,12 +147,14 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--seed", type=int, default=1, help="the same seed gives the same load")
     parser.add_argument("--timeout", type=float, default=300, help="seconds until what is open counts as lost")
     parser.add_argument(
-        "--shape", choices=("jobs", "whole", "branches", "maps", "classes", "slurm"), default="jobs",
+        "--shape", choices=("jobs", "whole", "branches", "maps", "classes", "slurm", "datasets"), default="jobs",
         help="what a run is: two jobs (the default); with an environment and a staged file before them; branches with"
         " a failure that is made up for; a job for each of eight items, and one that has all their results; an"
         " urgent, a heavy batch and a plain job, with requirements and a key of concurrency; or an"
         " experiment on a cluster that is started for it: environment, file staged in, job by Slurm on a host behind"
-        " SSH, result staged out, while the worker there, its connection and Slurm's controller break down",
+        " SSH, result staged out, while the worker there, its connection and Slurm's controller break down."
+        " datasets: --runs events by AMQP and the fires of a schedule each start a chain of data sets and runs; it"
+        " needs a gateway, and knows neither --slow nor --cancel",
     )  # fmt: skip
     parser.add_argument(
         "--history", type=Path, metavar="PATH",

@@ -28,7 +28,9 @@ class Embedded:
 
 
 @asynccontextmanager
-async def embedded(state: Path, *, slots: int, apps: Sequence[Worker] = ()) -> AsyncIterator[Embedded]:
+async def embedded(
+    state: Path, *, slots: int, apps: Sequence[Worker] = (), with_gateway: bool = False
+) -> AsyncIterator[Embedded]:
     """Run scheduler and workers, and the workers of these apps, until the context ends."""
     settings = Settings.read(
         state=state, slots=slots, broker="memory://", store="", gossip="static://",
@@ -39,6 +41,10 @@ async def embedded(state: Path, *, slots: int, apps: Sequence[Worker] = ()) -> A
     broker = open_broker(settings.broker, name="embedded")
     programs = [run(settings, broker) for run in (scheduler, env_setup, data_staging, job_submission)]
     programs += [app.serve(settings, broker) for app in apps]
+    if with_gateway:
+        from warrener_services.gateway.__main__ import run as gateway  # late: benchmarks measure this process
+
+        programs.append(gateway(settings, broker))
     try:
         async with asyncio.TaskGroup() as tasks:
             running = [tasks.create_task(program) for program in programs]
