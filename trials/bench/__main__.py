@@ -41,6 +41,7 @@ _MAKESPAN = "Replays of executions in WfFormat, against list scheduling without 
 
 _FILES = 10_000
 _RUNS = 50
+_VICTIMS = ("schedulers", "workers")
 
 _MOST_A_SECOND = 1000
 
@@ -118,7 +119,17 @@ async def _locality(options: argparse.Namespace, _: Path) -> None:
         _tell(options, locality(Path(file)))
 
 
-_OF_RULES: Mapping[str, Any] = {"place": _place, "decide": _decide, "locality": _locality}
+async def _cache(options: argparse.Namespace, folder: Path) -> None:
+    """4,096 queries over 5 keys, always on a fleet: 5 results, and never two live attempts of one key."""
+    from trials.bench.cache import cache
+
+    figures = await cache(folder, options.tasks or 4_096, options.repeats, options.kill, options.timeout)
+    _tell(options, {"on": "fleet", **figures})
+    if not figures["met"]:
+        sys.exit(1)
+
+
+_OF_RULES: Mapping[str, Any] = {"place": _place, "decide": _decide, "locality": _locality, "cache": _cache}
 """They import their modules late, so that the other measures run on commits without these rules."""
 
 
@@ -186,6 +197,8 @@ def _options() -> argparse.Namespace:
         help="makespan: run times are scaled so that the critical path, or the work divided by the slots, takes so many"
         " seconds (default 20)",
     )  # fmt: skip
+    parser.add_argument("--repeats", type=int, default=1, help="cache: how often, each time with new keys (default 1)")
+    parser.add_argument("--kill", nargs="+", choices=_VICTIMS, default=[], help="cache: kill -9 one in each repeat")
     parser.add_argument("--minutes", type=float, default=60, help="soak: for how long (default 60)")
     parser.add_argument("--rate", type=float, default=20, help="soak: how many runs a second (default 20)")
     parser.add_argument("--timeout", type=float, default=300, help="seconds until it is given up (default 300)")
@@ -200,8 +213,8 @@ def _checked(parser: argparse.ArgumentParser) -> argparse.Namespace:
         parser.error(f"--minutes is above 0, and --rate above 0 and at most {_MOST_A_SECOND}")
     if options.clients < 1 or (options.plain and options.by == "amqp"):
         parser.error("--clients is 1 or more, and --plain goes with --by rest")
-    if options.slots < 1 or not 0 < options.bound < float("inf"):
-        parser.error("--slots is 1 or more, and --bound above 0")
+    if min(options.slots, options.repeats) < 1 or not 0 < options.bound < float("inf"):
+        parser.error("--slots and --repeats are 1 or more, and --bound above 0")
     return options
 
 

@@ -1,6 +1,7 @@
 """The worker of the benchmarks: functions that do nothing, or tell when they started."""
 
 import asyncio
+import fcntl
 import os
 import time
 from functools import cache
@@ -27,6 +28,22 @@ async def held(asked_ns: int, starts: str, seconds: float) -> None:
     os.write(_appending(starts), f"{asked_ns} {time.monotonic_ns()}\n".encode())
     if seconds:
         await asyncio.sleep(seconds)
+
+
+@worker.function
+async def alone(file: str, seconds: float) -> int:
+    """Hold the lock of a file for a while, and write there if another has it; return a number of this attempt."""
+    descriptor = os.open(file, os.O_WRONLY | os.O_APPEND)
+    try:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            os.write(descriptor, b"overlaps\n")
+        os.write(descriptor, b"starts\n")
+        await asyncio.sleep(seconds)
+    finally:
+        os.close(descriptor)
+    return time.monotonic_ns()
 
 
 @cache
