@@ -26,6 +26,9 @@ BEFORE_UPGRADE_S = 10.0
 
 RESTART = "restart to new work, s"
 
+_LASTING_S = 30.0
+"""A job that an older worker has begun runs all through the migrations."""
+
 _PROBES = {"app": "calls", "data_staging": "whole", "env_setup": "whole"}
 _WAYS = {"gateway": "gateway"}
 _HOLD_JOBS = ("job_submission", "up")
@@ -48,6 +51,7 @@ class Storm(Trials):
         if await self.first_start(lambda _line: True, 0.0, within_s=BEGUN_WITHIN_S) is None:
             raise SystemExit(f"nothing started within {BEGUN_WITHIN_S:g} s; see the logs in {self.place.logs}")
         if self.place.outdated:
+            await self.traffic.one(Load(self.history.path, Random(0), name="lasting").one("jobs", _LASTING_S))
             await asyncio.sleep(BEFORE_UPGRADE_S)
         probes = Load(self.history.path, self.rng, name="probe")
         for _ in range(kills):
