@@ -109,6 +109,9 @@ def write_reopened(tick: Tick, run: RunRow, part: ReopenedPart) -> bool:
         for name in ("unfinished", "failed", "cancelled", "closing", "on_failure", "outcome"):
             setattr(run, name, getattr(part.run, name))
         reopen_run(tick, run)
+        for change in part.changes.tasks:  # nobody hears the tick that has ended them
+            if change.row.state in FINAL_TASKS and change.row.state is not change.was:
+                tick.out.task_event(change.row)
         if not run.unfinished:  # its tasks have ended again without any work
             tick.runs.move(run, ending(failed=run.failed, cancelled=run.cancelled, outcome=run.outcome))
         tick.changes.wanted.append(Wish(run.id, "release", tick.now))
