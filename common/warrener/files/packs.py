@@ -67,8 +67,9 @@ def pack(folder: Path, source: str = "") -> Pack:
     """Pack a folder without the files that git or its ignore file leave out; raises Refused."""
     content, folder = bytearray(), Path(os.path.realpath(folder))
     try:
-        for name in sorted(_names(folder)):
-            content += _entry(folder, name, MOST_BYTES - len(_END) - len(content) - _BLOCK)
+        names = {*_names(folder)}
+        for name in sorted(names):
+            content += _entry(folder, name, names, MOST_BYTES - len(_END) - len(content) - _BLOCK)
     except OSError as error:
         raise Refused(f"{error.filename} cannot be packed: {error.strerror}") from error
     if not content:
@@ -130,11 +131,11 @@ def _fits(name: str, patterns: Sequence[str]) -> bool:
     return any(fnmatchcase(name if "/" in one else last, one.removeprefix("/")) for one in patterns)
 
 
-def _entry(folder: Path, name: str, room_bytes: int) -> bytes:
-    """Return a file as the archive has it. A link to a file of the same folder becomes a copy."""
+def _entry(folder: Path, name: str, names: Collection[str], room_bytes: int) -> bytes:
+    """Return a file as the archive has it. A link to another of the `names` becomes a copy."""
     real = Path(os.path.realpath(folder / name))
-    if not real.is_relative_to(folder) or not real.is_file() or ".git" in real.relative_to(folder).parts:
-        raise Refused(f"{name} is neither a file nor a link to a file of the folder; {_LEAVE_OUT}")
+    if not real.is_relative_to(folder) or not real.is_file() or str(real.relative_to(folder)) not in names:
+        raise Refused(f"{name} is neither a file nor a link to a file of the pack; {_LEAVE_OUT}")
     with open_regular(real) as file:
         about = os.fstat(file.fileno())
         if about.st_size > room_bytes:

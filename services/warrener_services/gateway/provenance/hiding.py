@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from bisect import insort
+from collections.abc import Callable
 
 from warrener.rules.alerts import redacted
 from warrener.values.json_text import Json
@@ -15,6 +17,8 @@ _TELLING = re.compile(
 )
 _QUERY = re.compile(r"""(://[^\s?"']{1,500}+\?)[^\s"']++""")
 _SHORTEST, _MOST_VALUES = 4, 1_000
+_NAME_ENDING = 20
+_DECLARING = ("tasks", "finally", "workflows", "params")
 
 
 class Hider:
@@ -29,15 +33,30 @@ class Hider:
         return redacted(_QUERY.sub(rf"\1{_HIDDEN}", DEFER_TOKEN.sub(_HIDDEN, text)))
 
     def value(self, value: Json, name: str = "") -> Json:
-        if isinstance(value, dict):
-            return {key: self.value(one, name if key == "default" else key) for key, one in value.items()}
-        if isinstance(value, list):  # an option names the word behind it
-            options = (one if isinstance(one, str) and one.startswith("-") else name for one in ["", *value])
-            return [self.value(one, option) for one, option in zip(value, options, strict=False)]
-        if is_reference(text := str(value)):
+        """Hide in two passes, because a secret may turn up before its name."""
+        return _mapped(_mapped(value, name, self._by_name), name, self._by_text)
+
+    def _by_name(self, value: Json, name: str) -> Json:
+        if not _TELLING.search(name) or is_reference(text := str(value)) or text.startswith("{{"):
             return value
-        if _TELLING.search(name) and not text.startswith("{{"):
-            if len(text) >= _SHORTEST and text not in self._values and len(self._values) < _MOST_VALUES:
-                self._values.append(text)
-            return _HIDDEN
-        return self.text(value) if isinstance(value, str) else value
+        if len(text) >= _SHORTEST and len(self._values) < _MOST_VALUES and text not in self._values:
+            insort(self._values, text, key=lambda one: -len(one))  # a secret may be a part of another
+        return _HIDDEN
+
+    def _by_text(self, value: Json, _name: str) -> Json:
+        return self.text(value) if isinstance(value, str) and not is_reference(value) else value
+
+
+def _mapped(value: Json, name: str, change: Callable[[Json, str], Json], above: str = "") -> Json:
+    """Change each plain value, by its name. A telling name holds for all within it, unless it names a declaration."""
+    name = name[-_NAME_ENDING:]
+    if isinstance(value, dict):
+        is_secret = above not in _DECLARING and _TELLING.search(name)
+        return {
+            key: _mapped(one, name if is_secret or key == "default" else key, change, name)
+            for key, one in value.items()
+        }
+    if isinstance(value, list):  # an option names the word behind it
+        options = (one if isinstance(one, str) and one.startswith("-") else name for one in ["", *value])
+        return [_mapped(one, option, change) for one, option in zip(value, options, strict=False)]
+    return change(value, name)
