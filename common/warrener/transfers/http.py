@@ -189,6 +189,8 @@ def read_url(text: str) -> httpx.URL:
         )
     if url.scheme not in PORTS or not url.host:
         raise TaskFailed(Cause.REFUSED, f"{shown(url)} is not an http: or https: URL with a host")
+    if url.port is not None and url.port not in range(2**16):
+        raise TaskFailed(Cause.REFUSED, f"the URL of {url.host} has an impossible port; ports end at 65535")
     return url
 
 

@@ -43,9 +43,13 @@ def checked_json(value: Json, what: str) -> Json:
     return value
 
 
-async def answer(gateway: Gateway, token: str, asked: CallbackAsked) -> CallbackView:
-    """Keep the first answer for a token; raises NotFound. A stranger never waits for the lock."""
+async def check_token(gateway: Gateway, token: str) -> None:
+    """Raise NotFound for the token of a stranger, who never waits for the lock."""
     await gateway.read(lambda tx: _task_of(tx, token))
+
+
+async def answer(gateway: Gateway, token: str, asked: CallbackAsked) -> CallbackView:
+    """Keep the first answer for a token; raises NotFound."""
     body = compact({"output": checked_json(asked.output, "output"), "error": asked.error})
     return await gateway.turn(partial(_keep, token, body))
 

@@ -8,7 +8,7 @@ from typing import Any
 from pydantic import BaseModel, ValidationError
 
 from warrener.errors import Refused
-from warrener.values.problems import in_words, join, meant
+from warrener.values.problems import ENOUGH, in_words, join, meant
 
 
 class UnreadableRequest(Refused):
@@ -33,10 +33,10 @@ class NoJson(UnreadableRequest):
 
 
 def unreadable(found: Sequence[Mapping[str, Any]], source: str, known: Sequence[str]) -> UnreadableRequest:
-    """Make one refusal of pydantic's findings in a `body` or `query`; `known` are the valid fields."""
+    """Make one refusal of pydantic's first findings in a `body` or `query`; `known` are the valid fields."""
     broken = any(one["type"] == "json_invalid" or (one["type"] == "missing" and not one["loc"]) for one in found)
     return (NoJson if broken else UnreadableRequest)(
-        list(dict.fromkeys(_sentence(one, source, known) for one in found))
+        list(dict.fromkeys(_sentence(one, source, known) for one in found[:ENOUGH]))
     )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Annotated
 
-from fastapi import APIRouter, Header, Query, Request
+from fastapi import APIRouter, Depends, Header, Query, Request
 
 from warrener.client.views import LIMIT
 from warrener.client.views.data import (
@@ -51,8 +51,16 @@ async def hook(source: NameText, request: Request, gateway: TheGateway) -> Store
     return await ingesting.take_hook(gateway, source, await request.body(), request.headers)
 
 
+async def _known_token(token: str, gateway: TheGateway) -> str:
+    """Refuse a stranger before the fields of the body are checked, which can take long."""
+    await callbacks.check_token(gateway, token)
+    return token
+
+
 @open_router.post("/callbacks/{token}", status_code=202, summary="End a deferred task", openapi_extra={"security": []})
-async def callback(token: str, asked: CallbackAsked, gateway: TheGateway) -> CallbackView:
+async def callback(
+    token: Annotated[str, Depends(_known_token)], asked: CallbackAsked, gateway: TheGateway
+) -> CallbackView:
     """Keep the first answer for a token. It may come before the program of the task has left."""
     return await callbacks.answer(gateway, token, asked)
 
