@@ -29,6 +29,11 @@ _LOOKS: Mapping[str, Callable[[Inquiry, WaitRow, Fields, Fields], WaitFinding]] 
 _WELL = (WakeReason.MET, WakeReason.LEAD, WakeReason.HIT)
 _LONGEST_SAYS, _LONGEST_VALUE = 900, 512 * 1024
 _A_WAIT, _A_CHARACTER = 50_000, 100
+_MOST_SEARCHES = 20_000
+_TOO_LONG = f"the values that it has awaited exceed {_LONGEST_VALUE:,} characters; await fewer, or shorter ones"
+_TOO_WIDE = (
+    f"the members of its windows, times their cron lines, exceed {_MOST_SEARCHES:,}; spread them over several tasks"
+)
 
 
 def look_at_waits(journal: Journal, due: Sequence[WaitRow], lookout: Lookout) -> None:
@@ -65,8 +70,7 @@ def end_wait(journal: Journal, waits: ChangedWaits, wait: WaitRow, finding: Wait
         compact(finding.value),
     )
     if len(value) > _LONGEST_VALUE:
-        says = f"the values that it has awaited exceed {_LONGEST_VALUE:,} characters; await fewer, or shorter ones"
-        reason, value = WakeReason.TEMPLATE, "null"
+        reason, says, value = WakeReason.TEMPLATE, _TOO_LONG, "null"
     journal.work += _A_CHARACTER * len(value)
     waits.close(wait._replace(says=says))
     journal.changes.wakeups.append(Wakeup(0, shard_of(wait.run), wait.run, wait.n, wait.ticket, reason, says, value))
@@ -75,7 +79,7 @@ def end_wait(journal: Journal, waits: ChangedWaits, wait: WaitRow, finding: Wait
 
 def _findings(inquiry: Inquiry, wait: WaitRow, conditions: Sequence[Fields]) -> list[WaitFinding]:
     progress = json.loads(wait.progress) or [{}] * len(conditions)
-    found = []
+    found, gathered = [], 0
     for n, asked in enumerate(conditions):
         more = (
             {"taken": {offset for one in progress for offset, _ in one.get("found", ())}}
@@ -84,6 +88,11 @@ def _findings(inquiry: Inquiry, wait: WaitRow, conditions: Sequence[Fields]) -> 
         )
         found.append(_finding(inquiry, wait, asked, {**progress[n], **more}))
         progress[n] = found[-1].progress
+        gathered += len(compact(found[-1].value or progress[n].get("events"))) if asked["sort"] == "event" else 0
+        if gathered > _LONGEST_VALUE:
+            return [WaitFinding(WakeReason.TEMPLATE, _TOO_LONG)] * len(conditions)
+        if sum(one.searches for one in found) > _MOST_SEARCHES:
+            return [WaitFinding(WakeReason.REFUSED, _TOO_WIDE)] * len(conditions)
     return found
 
 

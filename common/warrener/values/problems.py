@@ -24,7 +24,7 @@ _ITEMS_AT = 3
 _MAX_LISTED = 50
 ENOUGH = 200
 """After this many problems the others are not examined closely, because good explanations take time."""
-_CANDIDATES = 300
+CANDIDATES = 300
 _MAX_HINTS = 20
 
 
@@ -93,7 +93,7 @@ def in_order(problems: Iterable[Problem], definition: Json) -> list[Problem]:
 
 def meant(word: object, known: Iterable[object]) -> str:
     """Return `; did you mean 'x'?` if one of the known words is near, otherwise an empty text."""
-    some = [str(name) for _, name in zip(range(_CANDIDATES), known, strict=False)]
+    some = [str(name) for _, name in zip(range(CANDIDATES), known, strict=False)]
     near = difflib.get_close_matches(str(word)[:40], some, n=1, cutoff=0.6)
     return f"; did you mean '{printable(near[0])}'?" if near else ""
 

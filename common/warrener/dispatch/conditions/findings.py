@@ -24,7 +24,7 @@ class WaitFinding(NamedTuple):
     """The state of a condition: it is open without a `reason`.
 
     `progress` is given to the next look, which comes at `again_at`, or by one of the `interests`. `reads`: the offsets
-    of the versions in its value.
+    of the versions in its value. `searches`: how often the look may have asked a rhythm for a time.
     """
 
     reason: WakeReason | None
@@ -34,6 +34,7 @@ class WaitFinding(NamedTuple):
     interests: Sequence[tuple[str, str]] = ()
     again_at: datetime | None = None
     reads: Sequence[int] = ()
+    searches: int = 0
 
 
 class WantedLook(NamedTuple):

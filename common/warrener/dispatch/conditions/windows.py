@@ -33,7 +33,7 @@ from warrener.workflows.time.reading import schedule_of
 _BEFORE, _EXPECTED, _SKIPPED, _ARCHIVED = "before the beginning", "expected", "skipped", "archived"
 _LEFT_OUT = (FireReason.CALENDAR, FireReason.MISSING)
 _MOST_ROWS = 5 * MOST_MEMBERS
-_A_MEMBER = 50_000
+_A_MEMBER, _A_SEARCH = 50_000, 10_000
 _Standing = tuple[str, RunId | None]
 
 
@@ -73,7 +73,9 @@ def _look(journal: Journal, project: str, asked: Fields, members: Fields | None)
     standing |= {f"run {run}": (runs[run].state if run in runs else _ARCHIVED, run) for run in members.get("runs", ())}
     if "times" in members and row is not None:
         standing |= _of_times(journal, row, members["times"])
-    journal.work += _A_MEMBER * len(standing)
+    rhythms = schedule_of(row.deployed.rule).timetable.rhythms if row is not None and row.deployed.rule else ()
+    searches = len(rhythms) * len(standing)
+    journal.work += _A_MEMBER * len(standing) + _A_SEARCH * searches
     keys = {*members.get("times", ()), *(time_key(run.logical_time) for run in runs.values())}
     is_resolved = not members.get("lacks") or asked["before_first"] == "ignore"
     keys = keys if is_resolved and standing and len(keys) <= MOST_KEYS else {ANY}
@@ -82,7 +84,9 @@ def _look(journal: Journal, project: str, asked: Fields, members: Fields | None)
     )
     interests = [*found.interests, *((topic("runs", project, asked["workflow"]), key) for key in sorted(keys))]
     return found._replace(
-        interests=interests, progress={**found.progress, "members": members if is_resolved and standing else None}
+        interests=interests,
+        searches=searches,
+        progress={**found.progress, "members": members if is_resolved and standing else None},
     )
 
 

@@ -14,6 +14,7 @@ from warrener.rules.data.partitions import fits, grade
 from warrener.store.dispatch import EntryRow, Uptake
 from warrener.values.json_text import Json
 from warrener.values.problems import not_json
+from warrener.workflows.data.consumers import MOST_EVENT_BYTES
 from warrener.workflows.data.filling import placed, text_of
 from warrener.workflows.templates.filters import Budget, Effort
 from warrener.workflows.templates.templates import compile_expression, truth
@@ -23,6 +24,7 @@ class ReadEntry(NamedTuple):
     """An entry with the names of its expressions. It has an `outcome` if it goes no further.
 
     `patterns`: the places of the trigger's data sets that it fits. `group`: its key of `batch` or `debounce`.
+    `cost`: that of its expressions.
     """
 
     entry: EntryRow
@@ -32,6 +34,7 @@ class ReadEntry(NamedTuple):
     group: str = ""
     outcome: Uptake | None = None
     detail: str = ""
+    cost: int = 0
 
     @property
     def version(self) -> int | None:
@@ -40,8 +43,9 @@ class ReadEntry(NamedTuple):
 
 
 def event_body(raw: bytes, headers: Mapping[str, str]) -> str:
-    """Write an event for the journal, byte for byte, whatever it is."""
-    return json.dumps({"raw": raw.decode(errors="surrogateescape"), "headers": dict(headers)})
+    """Write an event for the journal, byte for byte. Of one that no source could take, the beginning is kept."""
+    body = {"raw": raw[:MOST_EVENT_BYTES].decode(errors="surrogateescape"), "headers": dict(headers)}
+    return json.dumps({**body, "size_bytes": len(raw)} if len(raw) > MOST_EVENT_BYTES else body)
 
 
 def read_entry(rule: Mapping[str, Json], entry: EntryRow, work: Effort) -> ReadEntry | None:
@@ -67,15 +71,15 @@ def read_entry(rule: Mapping[str, Json], entry: EntryRow, work: Effort) -> ReadE
                     return found._replace(outcome=Uptake.FILTERED)
         groups = (_key(rule[name], names, budget, f"{name}.key") for name in ("batch", "debounce") if name in rule)
         key = _key(rule, names, budget, "key") or found.key
-        return found._replace(names=names, key=key, group=next(groups, "") or "")
+        return found._replace(names=names, key=key, group=next(groups, "") or "", cost=work.done)
     except TaskFailed as error:
         return found._replace(outcome=Uptake.DEAD, detail=str(error))
 
 
 def _event(body: Mapping[str, Json], max_bytes: int) -> Json:
     raw = body["raw"].encode(errors="surrogateescape")
-    if len(raw) > max_bytes:
-        raise TaskFailed(Cause.REFUSED, f"the event has {len(raw):,} bytes, and max_bytes is {max_bytes:,}")
+    if (size_bytes := body.get("size_bytes", len(raw))) > max_bytes:
+        raise TaskFailed(Cause.REFUSED, f"the event has {size_bytes:,} bytes, and max_bytes is {max_bytes:,}")
     with placed("the event is no JSON"):
         value = from_json(raw, allow_inf_nan=False)
         for problem in not_json(value):

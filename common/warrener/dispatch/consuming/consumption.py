@@ -25,6 +25,8 @@ from warrener.workflows.data.consumers import quorum_of
 AT_ONCE = 500
 _QUORUM, _LATEST = "quorum:", "latest"
 _LONGEST_BATCH = 256 * 1024
+_COST_A_BYTE = 400
+"""A batch is read again within one turn, so an entry with costly expressions counts as a long one."""
 _LONGEST_DETAIL = 500
 _AN_ENTRY, _A_CHARACTER = 50_000, 50
 _SOON = timedelta(seconds=0.1)
@@ -180,7 +182,7 @@ class Consumption:
             return
         offsets, size = (
             offsets_of(row) + _offsets(some),
-            (row.size if row else 0) + sum(len(one.entry.body) for one in some),
+            (row.size if row else 0) + sum(max(len(one.entry.body), one.cost // _COST_A_BYTE) for one in some),
         )
         if len(offsets) >= batch["max"] or size >= _LONGEST_BATCH:
             held.remove(key)

@@ -12,6 +12,7 @@ from random import Random
 from warrener.dispatch.consuming.arrivals import ReadEntry
 from warrener.dispatch.datasets import Announcement, announce
 from warrener.dispatch.journal import Journal
+from warrener.dispatch.subscriptions import MOST_SUBSCRIPTIONS
 from warrener.dispatch.topics import name_in, topic
 from warrener.errors import Cause, InvalidWorkflow, TaskFailed
 from warrener.framework import DataAnnounced, JobEnded
@@ -34,7 +35,7 @@ from warrener.workflows.templates.filters import Budget
 from warrener.workflows.templates.templates import compile_template, render
 
 BEHIND = "its last run is not taken up yet"
-_A_RUN, _A_NOTIFICATION = 500_000, 50_000
+_A_RUN, _A_NOTIFICATION, _A_COPIED_CHARACTER = 500_000, 50_000, 50
 _MOST_NOTIFICATIONS = 1_000
 
 
@@ -85,9 +86,7 @@ class ConsumerEffects:
                 return self._start(taken, self._request(names, budget, taken[-1].entry.offset))
             if "announce" in fields:
                 by = f"source {name_in(self._consumer.name)}"
-                self._announced.append(
-                    Announcement(by=by, **product_of(fields["announce"], names, budget, "map.announce"))
-                )
+                self._announce(Announcement(by=by, **product_of(fields["announce"], names, budget, "map.announce")))
             elif "framework" in fields:
                 self._notify(fields["framework"], names["events"])
             else:
@@ -106,6 +105,11 @@ class ConsumerEffects:
         if self._announced:
             announce(journal, self._consumer.project, self._announced)
 
+    def _announce(self, one: Announcement) -> None:
+        """Note an announcement, and the cost of its copy for each subscription."""
+        self._announced.append(one)
+        self._journal.work += _A_COPIED_CHARACTER * len(compact(one)) * self._subscriptions
+
     def _notify(self, framework: str, events: Sequence[Json]) -> None:
         """End the jobs, and announce the data, of which an adapter reads in events."""
         journal, jobs = self._journal, topic("jobs", self._consumer.project, framework)
@@ -117,7 +121,7 @@ class ConsumerEffects:
                 journal.news.add((jobs, one.id))
             else:
                 by = f"source {name_in(self._consumer.name)}"
-                self._announced.append(Announcement(one.dataset, by, one.digest, one.uri))
+                self._announce(Announcement(one.dataset, by, one.digest, one.uri))
 
     def _request(self, names: Mapping[str, Json], budget: Budget, offset: int) -> RunRequest:
         problems: list[Problem] = []
@@ -151,6 +155,10 @@ class ConsumerEffects:
         self.runs.append(run)
         self._reads += [ReadRow(run.id, one.version, journal.offset) for one in taken if one.version is not None]
         return run.id
+
+    @cached_property
+    def _subscriptions(self) -> int:
+        return self._journal.rows.subscriptions.count(MOST_SUBSCRIPTIONS, project=self._consumer.project)
 
     @cached_property
     def _last_run(self) -> RunRow | None:

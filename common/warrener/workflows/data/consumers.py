@@ -26,6 +26,7 @@ from warrener.workflows.templates.templates import References, Template, compile
 from warrener.workflows.written import Written, listed
 
 MOST_SOURCES = 200
+MOST_EVENT_BYTES = 256 * 1024
 _LONGEST_RULE = 16 * 1024
 _QUORUM = re.compile(r"([1-9][0-9]?) of ([1-9][0-9]?)")
 _ACTIONS = ("announce", "run", "signal", "framework")
@@ -130,7 +131,7 @@ class SourceFields(_Consuming):
     project: ProjectText = DEFAULT_PROJECT
     expire: WithinJournal = timedelta(days=7)
     secret: SecretReference | None = None
-    max_bytes: int = Field(default=64 * 1024, ge=1, le=256 * 1024, strict=True)
+    max_bytes: int = Field(default=64 * 1024, ge=1, le=MOST_EVENT_BYTES, strict=True)
     rate: int = Field(default=5_000, ge=1, le=1_000_000, strict=True)
     backlog: int = Field(default=10_000, ge=1, le=1_000_000, strict=True)
 

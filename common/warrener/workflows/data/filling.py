@@ -24,7 +24,7 @@ Context = Mapping[str, Json]
 _LONGEST = {"key": 200, "digest": 200}
 _LONGEST_TEXT, _LONGEST_CONDITIONS = 2_000, 256 * 1024
 _LONGEST_LINE = 120
-_A_PATH = 5_000
+_A_PATH, _MOST_WORK = 5_000, 200_000_000
 _TERMS = ("resources", "options", "checkpoint", "once")
 """The fields of a section that do not change its result."""
 
@@ -67,7 +67,7 @@ def _filled(one: Json, context: Context, run: RunRow, budget: Budget) -> dict[st
     if "dataset" in one:
         template, steps = compile_template(one["dataset"]), _steps(one, run, context, budget)
         budget.work.take(_A_PATH * len(steps))
-        paths = [*dict.fromkeys(text_of(template, {**context, **step}, budget, "dataset") for step in steps)]
+        paths = [*dict.fromkeys(_path(template, {**context, **step}, budget) for step in steps)]
         if one.get("at_least", 0) > len(paths):
             raise ValueError(f"it can never be met: at_least is {one['at_least']}, and there are {len(paths)}")
         return {"dataset": paths}
@@ -81,6 +81,12 @@ def _filled(one: Json, context: Context, run: RunRow, budget: Budget) -> dict[st
             "tasks": {name: end for name, end in context["tasks"].items() if name in asks.tasks},
         }
     return filled
+
+
+def _path(template: Template, context: Context, budget: Budget) -> str:
+    if budget.work.done > _MOST_WORK:
+        raise ValueError("its paths take too long to compute; write a shorter template, or a shorter window")
+    return text_of(template, context, budget, "dataset")
 
 
 def _time(run: RunRow) -> datetime:

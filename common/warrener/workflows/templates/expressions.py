@@ -8,17 +8,20 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Mapping
+from itertools import islice
 from typing import TYPE_CHECKING, Any
 
 from jinja2 import nodes
 
-from warrener.values.problems import meant, printable
-from warrener.workflows.templates.filters import FILTERS, Budget, TemplateProblem, as_text
+from warrener.values.problems import CANDIDATES, meant, printable
+from warrener.workflows.templates.filters import A_STEP, FILTERS, Budget, Effort, TemplateProblem, as_text
 
 if TYPE_CHECKING:
     from warrener.values.json_text import Json
 
 _LARGEST = 2**63
+_A_NAME, _HINTS_UP_TO = 30_000, 50_000_000
+"""The cost of comparing a name with a missing one, and the cost beyond which problems get no such hint."""
 
 
 class _Missing(TemplateProblem):
@@ -34,6 +37,7 @@ class _Missing(TemplateProblem):
 
 def value_of(node: nodes.Node, context: Mapping[str, Json], budget: Budget) -> Json:
     """Compute a node that was found harmless; raises TemplateProblem, and no other error."""
+    budget.work.done += A_STEP
     try:
         return RULES[type(node)](node, context, budget)
     except ZeroDivisionError:
@@ -63,7 +67,7 @@ def _look_up(node: Any, context: Mapping[str, Json], budget: Budget) -> Json:
     if isinstance(holder, Mapping) and isinstance(key, str):
         if key in holder:
             return holder[key]
-        raise _Missing(lambda: _lacks(node.node, holder, key))
+        raise _Missing(lambda: _lacks(node.node, holder, key, budget.work))
     if isinstance(holder, (list, tuple)) and isinstance(key, int) and not isinstance(key, bool):
         if -len(holder) <= key < len(holder):
             return holder[key]
@@ -71,12 +75,14 @@ def _look_up(node: Any, context: Mapping[str, Json], budget: Budget) -> Json:
     raise _Missing(lambda: f"{_written(node.node)} is {_sort(holder)}, so it has no '{printable(key)}'")
 
 
-def _lacks(node: nodes.Node, holder: Mapping[str, Json], key: str) -> str:
+def _lacks(node: nodes.Node, holder: Mapping[str, Json], key: str, work: Effort) -> str:
     if isinstance(node, nodes.Name) and node.name == "tasks":
         return f"there is no output of task '{printable(key)}'"
     if key == "output" and holder.keys() == {"state"}:
         return f"{_written(node)} has no output, because it is {_written_state(holder['state'])}"
-    return f"{_written(node)} has no '{printable(key)}'{meant(key, holder) or _contents(holder)}"
+    names = [*islice(holder, CANDIDATES)] if work.done < _HINTS_UP_TO else []
+    work.done += _A_NAME * len(names)
+    return f"{_written(node)} has no '{printable(key)}'{meant(key, names) or _contents(holder)}"
 
 
 def _written_state(state: Json) -> str:
@@ -84,7 +90,7 @@ def _written_state(state: Json) -> str:
 
 
 def _contents(holder: Mapping[str, Json]) -> str:
-    names = [printable(name) for name in list(holder)[:8]]
+    names = [printable(name) for name in islice(holder, 8)]
     more = ", …" if len(holder) > len(names) else ""
     return f"; it has {', '.join(names)}{more}" if names else "; it is empty"
 

@@ -22,6 +22,8 @@ MAX_SOUGHT = 32 * 1024 * 1024
 """How many characters and items all templates of a run may look through together: by comparisons, `in`, filters."""
 AN_ITEM = 50
 """The cost of an item, in characters that are looked through in the same time."""
+A_STEP = 300
+"""The cost of computing a node of an expression, or of weighing a value. It counts as done, and uses up no bound."""
 MAX_VALUE_DEPTH = 64
 _LONGEST_NUMBER = 40
 _MOST_DIGITS = 15
@@ -60,6 +62,7 @@ class Effort:
         left = list(values)
         while left:
             item = left.pop()
+            self.done += A_STEP
             if isinstance(item, str):
                 self.take(len(item))
             elif isinstance(item, (list, tuple)):
@@ -94,6 +97,7 @@ def weigh(value: Json, budget: Budget) -> None:
     left = [(value, 0)]
     while left:
         item, depth = left.pop()
+        budget.work.done += A_STEP
         if depth > MAX_VALUE_DEPTH:
             raise TemplateProblem(f"a value is nested deeper than {MAX_VALUE_DEPTH}")
         if isinstance(item, str):
@@ -129,6 +133,7 @@ def _tojson(budget: Budget, value: Json) -> str:
 def _join(budget: Budget, value: Json, separator: Json = "") -> str:
     between = as_text(separator, budget)
     items = [as_text(item, budget) for item in _listed(value, "join")]
+    budget.work.done += AN_ITEM * len(items)
     budget.take(sum(map(len, items)) + len(between) * len(items))
     return between.join(items)
 
