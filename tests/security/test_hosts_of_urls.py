@@ -6,7 +6,7 @@ import pytest
 
 from warrener.errors import Cause, TaskFailed
 from warrener.transfers.addresses import checked
-from warrener.transfers.http import _parsed
+from warrener.transfers.http import read_url
 
 NO_HOSTS = (
     f"http://{'a' * 64}/", "http://xn--/", "http://a..b/", "http://.a/",
@@ -17,10 +17,10 @@ NO_HOSTS = (
 @pytest.mark.parametrize("url", NO_HOSTS, ids=str)
 async def test_what_is_no_host_is_refused(url: str) -> None:
     with pytest.raises(TaskFailed) as failed:
-        await checked(_parsed(url).host, 80, frozenset())
+        await checked(read_url(url).host, 80, frozenset())
     assert failed.value.cause is Cause.REFUSED
     assert "secret" not in str(failed.value)
 
 
 async def test_a_host_is_a_host() -> None:
-    assert await checked(_parsed("http://127.0.0.1/x").host, 80, frozenset({"127.0.0.1"})) == ["127.0.0.1"]
+    assert await checked(read_url("http://127.0.0.1/x").host, 80, frozenset({"127.0.0.1"})) == ["127.0.0.1"]
