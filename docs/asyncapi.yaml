@@ -3036,6 +3036,10 @@ components:
           default: false
           title: Waits
           type: boolean
+        down:
+          default: false
+          title: Down
+          type: boolean
       title: Progress
       type: object
     Receipt:

@@ -137,6 +137,12 @@ class Postponed(NamedTuple):
     again_s: float
 
 
+class OutOfReach(Postponed):
+    """The target cannot even be asked; this counts for its circuit."""
+
+    __slots__ = ()
+
+
 FULL = Postponed("waits for room: the disk or our quota is full there; see `warrener targets clean`", 30.0)
 """The answer of a cluster, or of a host behind SSH: no other worker has another disk for its jobs."""
 

@@ -46,6 +46,8 @@ class Progress(Part):
     """How long it will still take at its pace so far, counted from the sending."""
     waits: bool = False
     """Whether the words say what it waits for: its target, say, or its files."""
+    down: bool = False
+    """Whether it waits for a target that is out of reach."""
 
 
 class KnownProgress(Part):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Any, Protocol
 
 MOST_ITEMS = 1_000_000
 """The most items of one map."""
@@ -53,3 +53,8 @@ def is_tolerated(counts: Counts, bounds: Bounds) -> bool:
     if isinstance(bounds.tolerate, str):
         return counts.failed * 100 <= float(bounds.tolerate.rstrip("%")) * counts.size
     return counts.failed <= bounds.tolerate
+
+
+def bounds_of(fields: dict[str, Any]) -> Bounds:
+    """Return the bounds of a map, by the fields of its `for_each`."""
+    return Bounds(fields.get("max_parallel"), fields.get("tolerate", 0), fields.get("on_failure") == "fail_fast")

@@ -34,6 +34,7 @@ class Reached:
     from_s: float = 0.0
     waits: bool = False
     """Whether the words are those of its worker, and say what the attempt waits for."""
+    down: bool = False
 
     def left_s(self, now_s: float) -> float | None:
         """Return how long the attempt will still take at its pace so far; None if that cannot be told."""

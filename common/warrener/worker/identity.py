@@ -44,7 +44,7 @@ def as_sent(reached: Reached | None) -> Progress | None:
     if reached is None:
         return None
     left_s = reached.left_s(time.monotonic())
-    return Progress(share=reached.share, words=reached.words, left_s=left_s, waits=reached.waits)
+    return Progress(share=reached.share, words=reached.words, left_s=left_s, waits=reached.waits, down=reached.down)
 
 
 def as_held(ref: AttemptRef, token: str, boot: BootId, who: Identity) -> Held:

@@ -25,7 +25,7 @@ from warrener.messages.usage import Asked, Used
 from warrener.performer import Assignment
 from warrener.rules.progress import Reached
 from warrener.runtime.crash import crash_point
-from warrener.target import NEVER_BEGAN, Ended, Job, Leased, Lost, Postponed, Recorded, Started, Target
+from warrener.target import NEVER_BEGAN, Ended, Job, Leased, Lost, OutOfReach, Postponed, Recorded, Started, Target
 from warrener.values.json_text import Json
 from warrener.worker.performing import unheard
 from warrener.workflows.data.reading import CACHED_VARIABLE
@@ -234,8 +234,10 @@ class JobPerformer:
                 _heed_stop(assignment)
             while isinstance(begun := await self._begin_in_turn(assignment, job), Postponed):
                 log.info("a job waits for its target", attempt=str(assignment.ref), reason=begun.why)
-                tell_wait(assignment, begun.why)
+                tell_wait(assignment, begun.why, down=isinstance(begun, OutOfReach))
                 await asyncio.sleep(begun.again_s)
+            if assignment.progress is not None and assignment.progress.down:
+                tell_wait(assignment, "")
         except asyncio.CancelledError:
             if assignment.stop is None or assignment.ref not in self._started:
                 raise

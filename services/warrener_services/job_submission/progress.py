@@ -23,12 +23,12 @@ Tell = Callable[[str], None]
 _EVERY_S: Final = 2.0
 
 
-def tell_wait(assignment: Assignment, reason: str) -> None:
-    """Show what a job waits for, in the place of its progress."""
+def tell_wait(assignment: Assignment, reason: str, *, down: bool = False) -> None:
+    """Show what a job waits for, in the place of its progress; `down`: its target is out of reach."""
     words = plain(reason)
     if len(reason) > MOST_WORDS:
         words = f"{words[: MOST_WORDS - 1].rsplit(' ', 1)[0]}…"
-    assignment.progress = Reached(None, words, time.monotonic(), waits=bool(reason))
+    assignment.progress = Reached(None, words, time.monotonic(), waits=bool(reason), down=down)
 
 
 class Travel:

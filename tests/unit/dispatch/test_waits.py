@@ -9,6 +9,8 @@ import pytest
 from mill import Mill
 from rig import call, job, jobber
 from warrener.errors import InvalidWorkflow, Refused
+from warrener.messages.heartbeats import Held
+from warrener.messages.usage import Progress
 from warrener.workflows.definition import Definition
 
 GOT = {"got": "{{ awaited }}"}
@@ -203,3 +205,23 @@ def test_mistakes_are_placed(fields: Any, says: str) -> None:
     (problem,) = caught.value.problems
     assert problem.startswith("tasks.a.")
     assert says in problem
+
+
+@pytest.mark.parametrize("by_report", [True, False])
+def test_a_job_that_cannot_reach_its_host_opens_the_circuit_and_is_its_probe(mill: Mill, by_report: bool) -> None:
+    mill.hire(hand := jobber("j", slots=2))
+    _, grant = mill.start(hand)
+    del mill.hands["j"]
+
+    def beat(**progress: Any) -> None:
+        mill.deliver(hand.beat(attempts=[Held(**dict(grant), progress=Progress(**progress))]))
+        mill.later(seconds=2)
+
+    for n in range(12):
+        if n == 5:
+            run = mill.begin({"a": job()})
+        beat(words="refused", down=True)
+    assert "blocked: target:here down since" in mill.why(run)
+    mill.deliver(hand.report(grant)) if by_report else beat()
+    mill.later()
+    assert (mill.task(run).state, mill.client.circuits()) == ("ordered", [])

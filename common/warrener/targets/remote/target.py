@@ -29,6 +29,7 @@ from warrener.target import (
     Job,
     JobFile,
     Lost,
+    OutOfReach,
     Piece,
     Postponed,
     Recorded,
@@ -95,7 +96,7 @@ class RemoteTarget:
         try:
             await self._connected()
         except Unavailable as error:
-            return Postponed(str(error), _AGAIN_S)
+            return OutOfReach(str(error), _AGAIN_S)
         said = {"ref": ref, "job": wire.written_job(job), "note": note}
         postponed = await self._ask("start", **said)
         if postponed is None and job.secrets:

@@ -22,6 +22,7 @@ from warrener_services.scheduler.tick.terms import LEASE_MARGIN
 from warrener_services.scheduler.tick.tick import Tick
 
 from .claims import on_claims
+from .dispatch.circuits import note_reach
 from .hosts.losses import place_lost
 from .hosts.suspicion import heard_again, note_death, note_direct_death
 from .proofs import holds, proves_life, was_granted
@@ -47,6 +48,7 @@ def on_heartbeat(tick: Tick, beat: Heartbeat) -> None:
         tick.book.leases[row.ref] = lease
         if held.progress is not None:
             note_progress(tick, row, held.progress)
+            note_reach(tick, row, held.progress)
         extended.append(AttemptPart(run=held.run, n=held.n, attempt=held.attempt))
     if extended:
         tick.out.extend(beat.worker, beat.boot, beat.seq, extended)

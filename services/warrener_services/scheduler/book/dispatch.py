@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 
 from warrener.dispatch.subscriptions import EventFilter
+from warrener.ids import AttemptRef
 from warrener.rules.data.circuits import Circuit
 
 
@@ -20,6 +21,8 @@ class DispatchNews:
     circuits: dict[str, Circuit] = field(default_factory=dict)
     probed: dict[str, datetime | None] = field(default_factory=dict)
     asked: dict[str, datetime | None] = field(default_factory=dict)
+    knocking: dict[AttemptRef, str] = field(default_factory=dict)
+    """Attempts that try an unreachable target by themselves, with its circuit; it needs no other probe."""
     subscriptions: Sequence[tuple[str, str, EventFilter]] = ()
     read_at: datetime | None = None
     is_woken: bool = True

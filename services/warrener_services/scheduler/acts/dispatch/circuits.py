@@ -6,6 +6,7 @@ from datetime import timedelta
 from itertools import takewhile
 
 from warrener.errors import Cause
+from warrener.messages.usage import Progress
 from warrener.rules.data.circuits import Circuit, circuit_of
 from warrener.states import Move, State
 from warrener.store.dispatch import About
@@ -32,19 +33,41 @@ def orders_allowed(tick: Tick, lane: str) -> int | None:
     if news.asked.get(circuit.name) != news.read_at and circuit.may_probe(tick.now):
         news.asked[circuit.name] = news.read_at
         flying = (row.ordered_at for row in tick.book.in_flight.values() if row.lane == lane)
-        if not any(ordered_at and ordered_at > circuit.at for ordered_at in flying):
+        if circuit.name not in news.knocking.values() and not any(
+            ordered_at and ordered_at > circuit.at for ordered_at in flying
+        ):
             tick.memo(About.PROBE, circuit.name, str(min(tick.book.epochs)))
     return 0
 
 
+def note_reach(tick: Tick, row: TaskRow, said: Progress) -> None:
+    """Count a fault for an attempt that cannot reach its target. It keeps its slot: its job may be there already."""
+    news, name = tick.book.dispatch, circuit_of(row.lane)
+    if said.down and name is not None:
+        news.knocking[row.attempt_ref] = name
+        circuit = news.circuits.get(name)
+        if circuit is None or (circuit.opened_at is None and circuit.at != tick.now):
+            _count_fault(tick, name, said.words)
+    elif row.attempt_ref in news.knocking:
+        note_answer(tick, row)
+
+
 def note_answer(tick: Tick, row: TaskRow) -> None:
-    """Close the circuit of an attempt that began after the last fault, and has reached its target."""
-    circuit = tick.book.dispatch.circuits.get(circuit_of(row.lane) or "")
-    if circuit is not None and (
-        circuit.opened_at is None or (circuit.try_at and (row.ordered_at or tick.now) > circuit.at)
-    ):
-        del tick.book.dispatch.circuits[circuit.name]
+    """Close the circuit of an attempt that has reached its target since the last fault."""
+    news = tick.book.dispatch
+    circuit, has_knocked = news.circuits.get(circuit_of(row.lane) or ""), news.knocking.pop(row.attempt_ref, None)
+    if circuit is None:
+        return
+    if circuit.opened_at is None or (circuit.try_at and (has_knocked or (row.ordered_at or tick.now) > circuit.at)):
+        del news.circuits[circuit.name]
         tick.memo(About.UP, circuit.name)
+
+
+def _count_fault(tick: Tick, name: str, says: str) -> Circuit:
+    circuits = tick.book.dispatch.circuits
+    circuits[name] = circuits.get(name, Circuit(name, tick.now)).after_fault(says, tick.now)
+    tick.memo(About.DOWN, name, says)
+    return circuits[name]
 
 
 def waits_for_target(tick: Tick, row: TaskRow, says: str) -> bool:
@@ -52,9 +75,7 @@ def waits_for_target(tick: Tick, row: TaskRow, says: str) -> bool:
     name = circuit_of(row.lane)
     if name is None or row.state is State.CANCELLING:
         return False
-    circuits = tick.book.dispatch.circuits
-    circuit = circuits[name] = circuits.get(name, Circuit(name, tick.now)).after_fault(says, tick.now)
-    tick.memo(About.DOWN, name, says)
+    circuit = _count_fault(tick, name, says)
     if circuit.opened_at is None and row.attempt >= MOST_FAULTS:
         last = takewhile(lambda one: one.ended == Move.REPEAT, reversed(tick.tx.tasks.attempts(row.ref)))
         if (

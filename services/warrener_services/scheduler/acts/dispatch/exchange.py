@@ -34,6 +34,9 @@ def hear_dispatcher(tick: Tick) -> None:
             with suppress(ValueError, TypeError, AttributeError):  # a damaged one must not stop the scheduler
                 subscriptions.append((one.name, one.project, filter_of(one.rule)))
         news.subscriptions = subscriptions
+        for ref in [*news.knocking]:
+            if (row := tick.book.in_flight.get(ref.task)) is None or row.attempt != ref.attempt:
+                del news.knocking[ref]
     if news.subscriptions:
         tick.out.happened = []
 

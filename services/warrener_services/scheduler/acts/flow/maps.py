@@ -15,7 +15,7 @@ from warrener.errors import Cause, TaskFailed
 from warrener.ids import RunId, TaskRef
 from warrener.kinds import Kind
 from warrener.rules.joins import EACH, WELL
-from warrener.rules.maps import AT_ONCE, Bounds, is_over, is_tolerated, room
+from warrener.rules.maps import AT_ONCE, bounds_of, is_over, is_tolerated, room
 from warrener.runs import RunState
 from warrener.states import FINAL, Move, SkipReason, State
 from warrener.store.maps import ItemsRow, MapRow
@@ -152,11 +152,6 @@ def known_map(tick: Tick, ref: TaskRef) -> MapRow | None:
     """Return a map if it is open, or if this tick has changed it."""
     one = tick.book.maps.get(ref)
     return one.row if one is not None else tick.recent_map(ref)
-
-
-def bounds_of(fields: dict[str, Any]) -> Bounds:
-    """Return the bounds of a map, by the fields of its `for_each`."""
-    return Bounds(fields.get("max_parallel"), fields.get("tolerate", 0), fields.get("on_failure") == "fail_fast")
 
 
 def end_item(tick: Tick, row: TaskRow) -> None:
