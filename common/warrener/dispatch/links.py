@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import timedelta
 
@@ -10,7 +11,7 @@ from warrener.dispatch.journal import Journal
 from warrener.dispatch.topics import name_in, place_of, source_topic, topic
 from warrener.rules.retries import read_duration
 from warrener.rules.time.windows import read_window
-from warrener.store.dispatch import ANY, ConsumerRow, DatasetRow, DispatchRows, LinkRow
+from warrener.store.dispatch import ANY, ConsumerRow, DatasetRow, DispatchRows, LinkRow, Uptake
 from warrener.store.schedules import DeployedRow
 from warrener.values.json_text import Json, compact
 from warrener.values.problems import meant
@@ -21,7 +22,7 @@ from warrener.workflows.graph.circles import shown_circle
 
 Links = Collection[tuple[str, str]]
 """Roles, each with a topic."""
-_MOST_VISITED = 2_000
+_MOST_VISITED = _AT_ONCE = 2_000
 _COMPARED, _NEAR = 10, 100
 
 
@@ -141,9 +142,23 @@ def _let_consume(journal: Journal, new: ConsumerRow) -> None:
     """Keep a consumer, with the offset and the pause that it has."""
     old = journal.rows.consumers.one(new.name)
     if new.rule != "{}":
+        if old is not None and _gathering(old) != _gathering(new):
+            _take_again(journal.rows, new.name)
         row = (old or new)._replace(project=new.project, owner=new.owner, rule=new.rule)
         journal.rows.consumers.put(row._replace(due_at=None if row.paused_at else journal.now))
     elif old is not None:
         journal.rows.consumers.drop([new.name])
         journal.rows.gatherings.drop_all(consumer=new.name)
         journal.rows.uptakes.drop_all(consumer=new.name, outcome="held")
+
+
+def _gathering(row: ConsumerRow) -> list[Json]:
+    """Return the fields of a rule that say which entries go together, and when."""
+    return [*map(json.loads(row.rule).get, ("datasets", "when", "key", "wait", "consume", "batch", "debounce"))]
+
+
+def _take_again(rows: DispatchRows, consumer: str) -> None:
+    """Have the held entries of a consumer replayed. They lose their keys, or each would be its own double."""
+    rows.gatherings.drop_all(consumer=consumer)
+    while held := rows.uptakes.find(_AT_ONCE, after=0, consumer=consumer, outcome=Uptake.HELD):
+        rows.uptakes.put(*(one._replace(outcome=Uptake.REPLAYED, key=None) for one in held))

@@ -82,7 +82,7 @@ class Consumption:
             elif entries:
                 self._take(entries.popleft())
             else:
-                return (latest := held.get(_LATEST)) is None or self._release(latest)
+                return (latest := held.get(_LATEST)) is None or (self._release(latest) and not held.get(_LATEST))
             if journal.is_long:
                 return False
 
@@ -147,7 +147,8 @@ class Consumption:
             elif not is_replayed and self._free_at("drop_above", entry.at) > entry.at:
                 self._decide([one], Uptake.DROPPED, "more came than drop_above allows")
             else:
-                self._count("drop_above", entry.at)
+                if not is_replayed:
+                    self._count("drop_above", entry.at)
                 self._decide([one], Uptake.HELD)
                 self._join(one) if len(self._rule.get("datasets", ())) > 1 else self._gather([one], entry.at)
 
@@ -157,7 +158,8 @@ class Consumption:
         row = self._held.get(key)
         members = self._sound(offsets_of(row))
         replaced = [its for its in members if its.patterns == one.patterns]
-        self._supersede(replaced, one)
+        if not self._supersedes([one], replaced):
+            return
         members = [*(its for its in members if its not in replaced), one]
         if _datasets_of(members) >= (len(rule["datasets"]) if "wait" in rule else quorum_of(rule)):
             self._held.remove(key)
@@ -176,7 +178,8 @@ class Consumption:
         row = held.get(key)
         first_at = at if row is None else row.at
         if not batch:
-            self._supersede(self._sound(offsets_of(row)), some[-1])
+            if not self._supersedes(some, self._sound(offsets_of(row))):
+                return
             ends = (at + debounce["wait"] * SECOND, first_at + debounce["max_wait"] * SECOND) if debounce else ()
             held.hold(key, _offsets(some), first_at, min(ends, default=None))
             return
@@ -201,13 +204,26 @@ class Consumption:
             self._decide(taken, Uptake.INCOMPLETE, f"only {_datasets_of(taken)} of its data sets came within the wait")
         elif is_quorum:
             self._gather(taken, row.due_at or row.at)
-        elif taken:
+        elif taken := self._complete(taken):
             try:
                 self._decide(taken, Uptake.TAKEN, run=self._effects.apply(taken))
                 self._count("throttle", self._journal.now)
             except (TaskFailed, InvalidWorkflow) as error:
                 self._decide(taken, Uptake.DEAD, str(error))
         return True
+
+    def _complete(self, some: list[ReadEntry]) -> list[ReadEntry]:
+        """Return the entries whose keys still have enough data sets; after a retraction, the others wait again."""
+        if len(self._rule.get("datasets", ())) <= 1:
+            return some
+        by_key = defaultdict(list)
+        for one in some:
+            by_key[one.key].append(one)
+        short = {key for key, members in by_key.items() if _datasets_of(members) < quorum_of(self._rule)}
+        for one in some:
+            if one.key in short:
+                self._join(one)
+        return [one for one in some if one.key not in short]
 
     def _is_blocked(self) -> bool:
         now = self._journal.now
@@ -235,8 +251,11 @@ class Consumption:
         """Return a key as one for all consumers, so that only one index can find it."""
         return key and f"{self._row.name} {key}"
 
-    def _supersede(self, old: Iterable[ReadEntry], new: ReadEntry) -> None:
-        self._decide(old, Uptake.SUPERSEDED, f"by {new.entry.offset}")
+    def _supersedes(self, some: Sequence[ReadEntry], held: Sequence[ReadEntry]) -> bool:
+        """Let the newer entries supersede the older; return whether `some` are newer, as replayed ones may not be."""
+        ours, theirs = max(_offsets(some)), max(_offsets(held), default=0)
+        self._decide(held if ours > theirs else some, Uptake.SUPERSEDED, f"by {max(ours, theirs)}")
+        return ours > theirs
 
     def _decide(self, some: Iterable[ReadEntry], outcome: Uptake, detail: str = "", run: RunId | None = None) -> None:
         counts = "expire" in self._rule and outcome in (Uptake.HELD, Uptake.TAKEN, Uptake.SUPERSEDED)
