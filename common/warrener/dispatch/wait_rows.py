@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Iterable
+from itertools import islice
 
 from warrener.dispatch.journal import Journal
 from warrener.ids import RunId, shard_of
@@ -11,6 +12,7 @@ from warrener.rules.alerts import Alert, AlertKind
 from warrener.store.dispatch import LOAN, InterestRow, LoanRow, WaitRow
 from warrener.store.intents import Wish
 
+_MOST_WITHIN = 50
 _DEEPEST = 50
 """Through how many runs that wait for one another a loan is passed on."""
 
@@ -42,6 +44,15 @@ class ChangedWaits:
             borrowers = borrowers and _lend(self._journal, borrowers)
 
 
+def waits_within(journal: Journal, run: str, most: int) -> list[WaitRow]:
+    """Return open waits of a run, and of the first runs that work for it."""
+    runs, found = [RunId(run)], list[WaitRow]()
+    for one in islice(runs, _MOST_WITHIN):
+        found += journal.rows.waits.find(most - len(found), run=one, is_open=True)
+        runs.extend(journal.tx.runs.children_of(one))
+    return found
+
+
 def _interests(waits: Iterable[WaitRow]) -> set[InterestRow]:
     return {InterestRow(name, key, wait.name) for wait in waits for name, key in json.loads(wait.interests)}
 
@@ -56,5 +67,5 @@ def _lend(journal: Journal, borrowers: Collection[str]) -> set[str]:
     for run, _, n in (name.partition("/") for name in changed):
         journal.changes.wanted.append(Wish(RunId(run), "lend", journal.now, detail=f'{{"only":{n}}}' if n else None))
         journal.shards.add(shard_of(RunId(run)))
-    waits = (wait for name in changed if "/" not in name for wait in rows.waits.find(1_000, run=name, is_open=True))
+    waits = (wait for name in changed if "/" not in name for wait in waits_within(journal, name, 1_000))
     return {one.key for one in _interests(waits) if one.topic == LOAN}

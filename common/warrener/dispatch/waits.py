@@ -133,7 +133,7 @@ def _going_on(
         {**one.progress, "met": [one.says, one.value]} if one.reason and not one.reads else one.progress
         for one in findings
     ]
-    interests = {its for _, one in unmet for its in one.interests} - {(LOAN, wait.run)}
+    interests = {its for _, one in unmet for its in one.interests} - {(LOAN, wait.run), (LOAN, wait.root)}
     return wait._replace(
         progress=compact(progress), interests=compact(sorted(interests)), says=says, is_stuck=is_stuck,
         due_at=min(filter(None, moments), default=None),

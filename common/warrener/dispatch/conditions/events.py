@@ -24,7 +24,8 @@ def look_at_events(inquiry: Inquiry, wait: WaitRow, asked: Fields, progress: Fie
     """
     journal, topics = inquiry.journal, {topic("event", wait.project, name): name for name in asked["event"]}
     needed, found = asked.get("first", len(topics)), [*progress.get("found", ())]
-    entries, after = _next_entries(inquiry, wait, asked, progress.get("after"))
+    began = progress.get("began", journal.offset)
+    entries, after = _next_entries(inquiry, wait, asked, progress.get("after"), began)
     for entry in entries:
         is_new = len(topics) == 1 or all(name != topics[entry.topic] for _, name in found)
         if is_new and entry.offset not in progress["taken"] and _matches(inquiry, asked, entry):
@@ -44,19 +45,29 @@ def look_at_events(inquiry: Inquiry, wait: WaitRow, asked: Fields, progress: Fie
     says = f"the event {some_of(missing)}{key}" + (f" for which {asked['match']}" if "match" in asked else "")
     return WaitFinding(
         None, says + f" ({len(found)} of {needed} have come)" * (needed > 1), None,
-        {"after": after, "found": found, "events": events}, [(name, asked.get("key", ANY)) for name in topics],
+        {"began": began, "after": after, "found": found, "events": events},
+        [(name, asked.get("key", ANY)) for name in topics],
         journal.now if after < journal.offset else None,
     )  # fmt: skip
 
 
-def _next_entries(inquiry: Inquiry, wait: WaitRow, asked: Fields, after: int | None) -> tuple[list[EntryRow], int]:
-    """Return the next entries in their order, and the offset up to which these are all."""
+def _next_entries(
+    inquiry: Inquiry, wait: WaitRow, asked: Fields, after: int | None, began: int
+) -> tuple[list[EntryRow], int]:
+    """Return the next entries in their order, and the offset up to which these are all.
+
+    Those behind the offset `began` have come during the wait, whatever a clock has said.
+    """
     rows, since, key, pages = inquiry.journal.rows, wait.at - asked["look_back"] * SECOND, asked.get("key"), []
     for name in (topic("event", wait.project, one) for one in asked["event"]):
-        begins = after or (0 if key else inquiry.once((name, since), partial(rows.offset_before, name, since)))
+        begins = after or 0
+        if after is None and not key:
+            begins = inquiry.once((name, since), partial(rows.offset_before, name, since))
         pages.append(inquiry.once((name, begins, key), partial(rows.page, name, begins, _AT_ONCE, key)))
     end = min((page[-1].offset for page, is_whole in pages if not is_whole), default=inquiry.journal.offset)
-    return sorted(one for page, _ in pages for one in page if one.offset <= end and one.at >= since), end
+    return sorted(
+        one for page, _ in pages for one in page if one.offset <= end and (one.at >= since or one.offset > began)
+    ), end
 
 
 def _matches(inquiry: Inquiry, asked: Fields, entry: EntryRow) -> bool:

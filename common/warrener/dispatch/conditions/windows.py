@@ -17,6 +17,7 @@ from warrener.dispatch.conditions.findings import MOST_KEYS, Fields, Inquiry, Wa
 from warrener.dispatch.journal import Journal
 from warrener.dispatch.links import way_back
 from warrener.dispatch.topics import topic
+from warrener.dispatch.wait_rows import waits_within
 from warrener.errors import Cause, TaskFailed
 from warrener.ids import RunId
 from warrener.rules.time.rhythms import JUST
@@ -24,7 +25,7 @@ from warrener.rules.time.timetable import FireReason
 from warrener.rules.time.windows import MOST_MEMBERS, read_window
 from warrener.runs import FINAL, RunState
 from warrener.store.dispatch import ANY, LOAN, RunOfTime, WaitRow, WakeReason
-from warrener.store.schedules import FireState, ScheduleRow, schedule_name
+from warrener.store.schedules import FireRow, FireState, ScheduleRow, schedule_name
 from warrener.values.json_text import compact
 from warrener.values.zones import stamp
 from warrener.workflows.graph.circles import shown_circle
@@ -34,6 +35,8 @@ _BEFORE, _EXPECTED, _SKIPPED, _ARCHIVED = "before the beginning", "expected", "s
 _LEFT_OUT = (FireReason.CALENDAR, FireReason.MISSING)
 _MOST_ROWS = 5 * MOST_MEMBERS
 _A_MEMBER, _A_SEARCH = 50_000, 10_000
+_TO_COME = {"to_come": True}
+"""In place of members. The end of the interval changes nothing: a run may come late, with a logical time within."""
 _Standing = tuple[str, RunId | None]
 
 
@@ -56,7 +59,7 @@ def look_at_window(inquiry: Inquiry, wait: WaitRow, asked: Fields, progress: Fie
 
 def _awaited_by(inquiry: Inquiry, run: str) -> set[str]:
     def stored() -> set[str]:
-        waits = inquiry.journal.rows.waits.find(MOST_KEYS, run=run, is_open=True)
+        waits = waits_within(inquiry.journal, run, MOST_KEYS)
         return {other for wait in waits for one in json.loads(wait.progress) for other in one.get("behind", ())}
 
     return {*inquiry.once(("stored", run), stored), *inquiry.answers.get(("new", run), ())}
@@ -65,7 +68,8 @@ def _awaited_by(inquiry: Inquiry, run: str) -> set[str]:
 def _look(journal: Journal, project: str, asked: Fields, members: Fields | None) -> WaitFinding:
     name = schedule_name(project, asked["workflow"])
     row = journal.tx.schedules.load([name]).get(name)
-    members = members or _resolve(journal, name, row, asked)
+    if not members or members == _TO_COME:
+        members = _resolve(journal, name, row, asked, has_waited=bool(members))
     standing: dict[str, _Standing] = {
         f"an earlier run ({n + 1})": (_BEFORE, None) for n in range(members.get("lacks", 0))
     }
@@ -86,11 +90,11 @@ def _look(journal: Journal, project: str, asked: Fields, members: Fields | None)
     return found._replace(
         interests=interests,
         searches=searches,
-        progress={**found.progress, "members": members if is_resolved and standing else None},
+        progress={**found.progress, "members": members if is_resolved else None},
     )
 
 
-def _resolve(journal: Journal, name: str, row: ScheduleRow | None, asked: Fields) -> Fields:
+def _resolve(journal: Journal, name: str, row: ScheduleRow | None, asked: Fields, *, has_waited: bool) -> Fields:
     window, (begins, ends) = read_window(asked["runs"]), map(datetime.fromisoformat, asked["interval"])
     if window.counts_runs:
         states = FINAL if window.unit == "LAST_RUN" else {RunState.SUCCEEDED}
@@ -101,8 +105,8 @@ def _resolve(journal: Journal, name: str, row: ScheduleRow | None, asked: Fields
             [one.run for one in reversed(journal.rows.runs_between(name, begins, ends, MOST_MEMBERS + 1))],
             "runs",
         )
-        if len(found) < asked.get("at_least", 1) and ends > journal.now:
-            return {}  # they may still come
+        if len(found) < asked.get("at_least", 1) and (has_waited or (ends > journal.now and not asked.get("is_own"))):
+            return _TO_COME
         if not found:
             return {"lacks": 1}
         members: Sequence[str] = found
@@ -121,11 +125,16 @@ def _times(journal: Journal, row: ScheduleRow, begins: datetime, ends: datetime)
     """Return the logical times of an interval: those in the ledger, those to come, and those before the ledger."""
     timetable = schedule_of(row.deployed.rule or "").timetable
     fires = journal.tx.fires.between(row.name, begins, ends, _MOST_ROWS)
-    earlier = [one for one in journal.tx.fires.history(row.name, begins, 1) if not one.origin]
-    first = min((one.logical_time for one in (*earlier, *fires) if not one.origin), default=ends)
+    first = _first_fire(journal, row, begins, fires) or ends
     ruled = islice(timetable.within(begins, min(ends, timetable.ends_at)).times(begins - JUST), MOST_MEMBERS + 1)
     times = {time for time in ruled if not first <= time <= row.deployed.since}  # there, another timetable held
     return [*map(stamp, sorted(times | {one.logical_time for one in fires if one.reason not in _LEFT_OUT}))]
+
+
+def _first_fire(journal: Journal, row: ScheduleRow, begins: datetime, fires: Sequence[FireRow]) -> datetime | None:
+    """Return a time at which a schedule had begun: of its fire before an interval, or else of the first within."""
+    earlier = journal.tx.fires.history(row.name, begins, 1)
+    return min((one.logical_time for one in (*earlier, *fires) if not one.origin), default=None)
 
 
 def _of_times(journal: Journal, row: ScheduleRow, texts: Sequence[str]) -> dict[str, _Standing]:
@@ -136,11 +145,15 @@ def _of_times(journal: Journal, row: ScheduleRow, texts: Sequence[str]) -> dict[
         for time in times:
             if one.begins_at <= time < one.ends_at and (time < one.cursor if one.newest_first else time > one.cursor):
                 fires[time].add(FireState.WAITING)
-    for fire in journal.tx.fires.between(*span):
+    ledger = journal.tx.fires.between(*span)
+    first = _first_fire(journal, row, times[0], ledger) or row.next_at
+    for fire in ledger:
         fires[fire.logical_time].add(fire.state)
     runs = {one.time: one for one in sorted(journal.rows.runs_between(*span), key=_promise)}
     return {
-        text: (runs[time].state, runs[time].run) if time in runs else (_without_run(row, time, fires[time]), None)
+        text: (runs[time].state, runs[time].run)
+        if time in runs
+        else (_without_run(row, time, fires[time], first), None)
         for text, time in zip(texts, times, strict=True)
     }
 
@@ -150,14 +163,14 @@ def _promise(run: RunOfTime) -> tuple[bool, bool, str]:
     return run.state == RunState.SUCCEEDED, run.state not in FINAL, run.run
 
 
-def _without_run(row: ScheduleRow, time: datetime, fires: set[str]) -> str:
+def _without_run(row: ScheduleRow, time: datetime, fires: set[str], first: datetime | None) -> str:
     if fires:
         return _EXPECTED if FireState.WAITING in fires else _ARCHIVED if FireState.STARTED in fires else _SKIPPED
     if row.deployed.rule is None:
         return _SKIPPED
     timetable = schedule_of(row.deployed.rule).timetable
     if time <= row.deployed.since or time < timetable.begins_at:
-        return _EXPECTED if time == row.next_at else _BEFORE
+        return _EXPECTED if time == row.next_at else _SKIPPED if first and first < time else _BEFORE
     return _EXPECTED if time > row.cursor and timetable.seek(time - JUST) == time else _SKIPPED
 
 
