@@ -385,7 +385,7 @@ def _parsed(
 ) -> ParsedTask:
     section, asks, each = task.section, asked.task, task.for_each
     plain = task.when is None and each is None and task.repeat is None and not task.data
-    data = packed_data(task.data, None if each is None else each.name)
+    data = packed_data(task.data, None if each is None else each.name, [task.behind.task] if task.behind else [])
     constant = plain and asks == References() and task.kind not in WITHOUT_WORKERS
     if constant:
         section = section_body(task.kind, section, task.path, problems)

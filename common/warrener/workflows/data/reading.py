@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from datetime import timedelta
 from typing import Literal, NamedTuple
 
@@ -151,22 +151,28 @@ def texts_of(data: Mapping[str, Json]) -> Iterator[DataText]:
         yield DataText(("cache", "key"), data["cache"]["key"], compile_template, awaited)
 
 
-def packed_data(data: Mapping[str, Json], item: str | None) -> dict[str, Json]:
+def packed_data(data: Mapping[str, Json], item: str | None, followed: Collection[str] = ()) -> dict[str, Json]:
     """Return the parts of a packed section for this data.
 
-    Of a map, whose `item` has this name, each item has the fields that speak of it or of its output.
+    Of a map, whose `item` has this name, each item has the fields and products that speak of it, of its output,
+    or of the map that is `followed` item by item.
     """
     if item is None:
         return {"data": data} if data else {}
+    texts = [(one, one.compiled(one.text).asks) for one in texts_of(data)]
     uses = {
-        one.path[0]
-        for one in texts_of(data)
-        if one.compiled(one.text).asks.names & ({item} - {*one.names} | {"output"})
+        one.path[:2]
+        for one, asks in texts
+        if asks.names & ({item} - {*one.names} | {"output"}) or asks.tasks & {*followed}
     }
-    uses |= {"cache", "defer"}
-    if "awaits" in uses:
-        uses |= {one.path[0] for one in texts_of(data) if "awaited" in one.compiled(one.text).asks.names}
+    fields = {"cache", "defer", *(path[0] for path in uses)}
+    if "awaits" in fields:
+        uses |= {one.path[:2] for one, asks in texts if "awaited" in asks.names}
     parts: dict[str, Json] = {}
     for name, value in data.items():
-        parts.setdefault("item_data" if name in uses else "data", {})[name] = value
+        if name != "produces":
+            parts.setdefault("item_data" if name in fields else "data", {})[name] = value
+    for n, product in enumerate(data.get("produces", ())):
+        part = parts.setdefault("item_data" if ("produces", n) in uses else "data", {})
+        part.setdefault("produces", []).append(product)
     return parts
