@@ -85,11 +85,12 @@ class MemoReading:
         """Begin a wait. One that a rerun repeats keeps the members of its windows."""
         fields = json.loads(memo.body)
         fields |= {
+            "at": datetime.fromisoformat(fields["at"]) if "at" in fields else memo.at,
             "conditions": compact(fields["conditions"]),
             "deadline_at": datetime.fromisoformat(fields["deadline_at"]),
         }
         wait, old = (
-            WaitRow(memo.subject, at=memo.at, due_at=self._journal.now, **fields),
+            WaitRow(memo.subject, due_at=self._journal.now, **fields),
             self._waits.now.get(memo.subject),
         )
         if old is not None and old.conditions == wait.conditions:

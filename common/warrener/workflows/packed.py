@@ -27,6 +27,7 @@ from warrener.workflows.terms import read_terms, settled
 
 Ends = Mapping[str, Mapping[str, Json]]
 """The ends of tasks, by name: `state`, and `output` if the task succeeded."""
+_OF_A_MAP = ("for_each", "when", "data", "passed", "waited")
 _NOTHING: Mapping[str, Json] = {}
 
 
@@ -82,7 +83,7 @@ def pack(task: Packable, known: Mapping[str, Mapping[str, Json]], **more: Json) 
 def open_section(packed: Mapping[str, Json], item: Json, *, behind: int | None = None) -> dict[str, Json]:
     """Return the section of an item with its templates open; `behind`: the number of the item that it follows."""
     fields = packed["for_each"]
-    section = {name: value for name, value in packed.items() if name not in ("for_each", "when", "data", "passed")}
+    section = {name: value for name, value in packed.items() if name not in _OF_A_MAP}
     if "item_data" in section:
         section["data"] = section.pop("item_data")
     section["item"] = {fields["as"]: item}

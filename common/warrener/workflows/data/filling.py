@@ -77,7 +77,8 @@ def _filled(one: Json, context: Context, run: RunRow, budget: Budget) -> dict[st
     if "match" in one:
         asks = compile_expression(one["match"]).asks
         filled["known"] = {
-            **context,
+            **{name: value for name, value in context.items() if name in asks.names or name == "run"},
+            "params": {name: value for name, value in context["params"].items() if asks.params & {name, "*"}},
             "tasks": {name: end for name, end in context["tasks"].items() if name in asks.tasks},
         }
     return filled

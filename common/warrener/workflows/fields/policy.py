@@ -119,7 +119,7 @@ class Policy(BaseModel):
 
 _Word = Literal[
     "allow_failure", "recovers", "closes", "decides", "groups", "abort_on", "cleans", "cleaned", "outdated", "undoes",
-    "outlives", "repeats", "continue_exit", "adds", "portable", "together", "dispatched",
+    "outlives", "repeats", "continue_exit", "adds", "portable", "together", "dispatched", "own",
 ]  # fmt: skip
 
 

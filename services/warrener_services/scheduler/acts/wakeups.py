@@ -60,7 +60,8 @@ def _wake(tick: Tick, row: TaskRow, wakeup: Wakeup) -> None:
     elif reason is WakeReason.LEAD:
         _go_on(tick, row, packed, leads=True)
     elif reason is WakeReason.MET:
-        _go_on(tick, row, {**packed, "awaited": value}, met=True)
+        waited = {**packed.get("waited", {}), "met": True}
+        _go_on(tick, row, {**packed, "awaited": value, "waited": waited}, met=True)
     elif reason is WakeReason.UPSTREAM_FAILED:
         tick.move(row, Move.UNDEFER)
         tick.move(row, Move.UPSTREAM_FAIL, cause=AWAITS, message=wakeup.says)
@@ -70,7 +71,8 @@ def _wake(tick: Tick, row: TaskRow, wakeup: Wakeup) -> None:
 
 def _go_on(tick: Tick, row: TaskRow, packed: dict[str, Any], **passed: Json) -> None:
     note_passed(tick, row, packed, ticket=None, **passed)
-    tick.move(row, Move.UNDEFER, cause=as_approved(row) if row.cause == CACHE else None, message=None)
+    has_asked = row.cause == CACHE or ("repeat" in packed and packed["item"]["iteration"] > 1)
+    tick.move(row, Move.UNDEFER, cause=as_approved(row) if has_asked else None, message=None)
     stand_in_line(tick, row)
 
 

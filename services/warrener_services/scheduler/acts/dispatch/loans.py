@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable
 
 from warrener.dispatch.topics import task_name
 from warrener.ids import TaskRef
@@ -13,7 +14,7 @@ from warrener.store.intents import Intent, Wish
 from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
 from warrener.values.json_text import compact
-from warrener.workflows.fields.policy import policy_of
+from warrener.workflows.fields.policy import is_said, policy_of
 from warrener_services.scheduler.book.soundness import sound
 from warrener_services.scheduler.tick.profiles import first_profile
 from warrener_services.scheduler.tick.tick import Tick
@@ -37,7 +38,7 @@ def lend(tick: Tick, run: RunRow, intent: Intent) -> bool:
     loans = tick.tx.dispatch.loans.get([*around, *(task_name(row.ref) for row in stored)])
     for row in map(tick.row, sound(tick.book, stored, tick.now)):
         its = [Urgency(*loans[name][1:]) for name in (*around, task_name(row.ref)) if name in loans]
-        _borrow(tick, row, greatest(its) if its and row.state not in FINAL else None)
+        borrow(tick, row, greatest(its) if its and row.state not in FINAL else None)
     tick.book.maps.read_anew(run.id)
     if not detail:
         tick.changes.wanted += [Wish(child, "lend", tick.now) for child in tick.tx.runs.children_of(run.id)]
@@ -46,7 +47,18 @@ def lend(tick: Tick, run: RunRow, intent: Intent) -> bool:
     return True
 
 
-def _borrow(tick: Tick, row: TaskRow, loan: Urgency | None) -> None:
+def lend_again(tick: Tick, run: RunRow, rows: Iterable[TaskRow]) -> None:
+    """Have the loans of a run brought up to date, if it has or had any: its tasks begin anew, or have changed."""
+    names = [one.id for one in runs_around(tick, run.id)]
+    if any(
+        is_said(row.policy, "own") or is_said(row.policy, "dispatched") for row in rows
+    ) or tick.tx.dispatch.loans.get(names):
+        tick.changes.wanted.append(Wish(run.id, "lend", tick.now))
+        tick.book.look_by(tick.now)
+
+
+def borrow(tick: Tick, row: TaskRow, loan: Urgency | None) -> None:
+    """Give a task its own urgency, or that of a loan where this is greater."""
     policy, now = policy_of(row.policy), Urgency(row.priority, row.deadline_at, -row.minus_path_s)
     own = policy.own or now
     wanted = own if loan is None else with_loan(own, loan)

@@ -18,7 +18,7 @@ from warrener.workflows.templates.filters import Budget
 from warrener.workflows.templates.templates import compile_template
 from warrener_services.scheduler.tick.tick import Tick
 
-from .waiting import packed_of, runs_around
+from .waiting import has_kept_key, packed_of, runs_around
 
 
 def promise(tick: Tick, row: TaskRow) -> None:
@@ -26,7 +26,7 @@ def promise(tick: Tick, row: TaskRow) -> None:
     if "dispatched" not in row.policy or row.parent is not None or row.state in FINAL:
         return
     packed, places = packed_of(row), []
-    for one in packed["data"].get("produces") or packed.get("item_data", {}).get("produces", ()):
+    for one in (*packed["data"].get("produces", ()), *packed.get("item_data", {}).get("produces", ())):
         try:
             path = text_of(
                 compile_template(one["dataset"]), context_of(packed, {}), Budget(work=tick.effort()), "dataset"
@@ -73,7 +73,7 @@ def _hand_over(tick: Tick, row: TaskRow, packed: Mapping[str, Any], output: str)
         }
         made = [{**maker, **product_of(one, context, budget, f"produces[{n}]")} for n, one in enumerate(products)]
         tick.memo(About.PRODUCED, row.project, compact(made))
-    if "leads" in packed["passed"]:
+    if "leads" in packed["passed"] and has_kept_key(tick, row, packed):
         tick.memo(About.MADE, task_name(row.ref), output)
     checks = sorted((result, one["dataset"], name) for one in made for name, result in one["checks"].items())
     return [

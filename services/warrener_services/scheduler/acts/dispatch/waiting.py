@@ -1,22 +1,24 @@
 """Tasks that are deferred until the dispatcher wakes them. Their cause is the sort of their wait.
 
 The packed section of such a task keeps in `passed` how far it has come: the `ticket` of its wait, whether its
-conditions were `met`, the digest of its `inputs`, whether it `leads`, the `errand` of its next attempt, and the
-`tokens` of its tries.
+conditions were `met`, the digest of its `inputs`, its `key` and whether it `leads`, its next `errand`, and the
+`tokens` of its tries. `waited` outlasts a change of the task: a digest of the conditions that it has `asked` for,
+`since` when, and whether they were `met`.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import Any
 
-from warrener.dispatch.topics import AWAITS, CACHE, task_name
+from warrener.dispatch.topics import AWAITS, CACHE, short_digest, task_name
 from warrener.errors import Cause, TaskFailed
-from warrener.ids import RunId, new_token
+from warrener.ids import RunId, TaskRef, new_token
 from warrener.states import Move, State
 from warrener.store.dispatch import About
+from warrener.store.limits import WHOLE_RUN
 from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
 from warrener.values.json_text import Json, compact
@@ -31,6 +33,12 @@ _TOKENS = 20
 def is_blocked(row: TaskRow) -> bool:
     """Tell whether a task waits for its conditions or for the cache; it has not begun."""
     return row.state is State.DEFERRED and row.cause in (AWAITS, CACHE)
+
+
+def is_unbegun(row: TaskRow) -> bool:
+    """Tell whether a task waits, with conditions or a key that would be stale if one of its needs ran again."""
+    is_in_line = row.state is State.READY and is_said(row.policy, "dispatched")
+    return row.state is State.WAITING or is_blocked(row) or is_in_line
 
 
 def packed_of(row: TaskRow) -> dict[str, Any]:
@@ -54,6 +62,18 @@ def forget_passed(tick: Tick, row: TaskRow) -> None:
         tick.memo(About.LEFT, task_name(row.ref))
 
 
+def forget_wait(tick: Tick, row: TaskRow) -> None:
+    """Let the next wait of a task have a clock and events of its own."""
+    if (packed := packed_of(row)).pop("waited", None):
+        note_passed(tick, row, packed)
+
+
+def with_wait_of(row: TaskRow, section: Mapping[str, Json]) -> Mapping[str, Json]:
+    """Return the new section of a task with its wait so far; the items of a map may go on with the awaited values."""
+    old = packed_of(row) if "awaits" in section.get("data", ()) else {}
+    return {**section, **{name: old[name] for name in ("waited", "awaited") if name in old}}
+
+
 def runs_around(tick: Tick, run: RunId) -> list[RunRow]:
     """Return a run, and those that it works for; the outermost is last."""
     found = [tick.runs.named({run})[run]]
@@ -70,6 +90,8 @@ def begin_wait(tick: Tick, row: TaskRow, packed: dict[str, Any], sort: str, cond
         "run": row.run, "n": row.n, "root": runs_around(tick, row.run)[-1].id, "project": row.project, "ticket": ticket,
         "conditions": conditions, "priority": priority, "deadline_at": deadline_at.isoformat(), "path_s": path_s,
     }  # fmt: skip
+    if sort == AWAITS:
+        fields["at"] = packed["waited"]["since"]
     note_passed(tick, row, packed, ticket=ticket)
     tick.move(row, Move.DEFER, cause=sort, message=waits_for(conditions), due_at=None, boot=None)
     tick.memo(About.WAIT, f"{task_name(row.ref)}/{sort}", compact(fields))
@@ -79,11 +101,28 @@ def has_awaited(tick: Tick, row: TaskRow, packed: dict[str, Any], ends: Ends) ->
     """Tell whether the conditions of a task are met; if not, let it wait. Raises TaskFailed(TEMPLATE)."""
     if "awaits" not in packed.get("data", ()) or "met" in packed.get("passed", ()):
         return True
-    run = runs_around(tick, row.run)[0]
-    begin_wait(
-        tick, row, packed, AWAITS, conditions_of(packed["data"]["awaits"], context_of(packed, ends), run, tick.effort())
-    )
+    root, awaits = runs_around(tick, row.run)[-1], packed["data"]["awaits"]
+    if root.id != row.run and any(one.keys() & {"runs", "days", "times"} for one in awaits):
+        zone = _zone_of(tick, root)
+        awaits = [{"zone": zone, **one} for one in awaits]
+    conditions = conditions_of(awaits, context_of(packed, ends), root, tick.effort())
+    if packed.get("waited", {}).get("asked") != (asked := short_digest(compact(conditions))):
+        packed["waited"] = {"asked": asked, "since": tick.now.isoformat()}
+    if "met" in packed["waited"]:
+        note_passed(tick, row, packed, met=True)
+        return True
+    begin_wait(tick, row, packed, AWAITS, conditions)
+    if row.parent is not None:  # it takes no place, and the conditions of later items may be met
+        tick.book.maps.look_at(TaskRef(row.run, row.parent))
+        tick.book.look_by(tick.now)
     return False
+
+
+def _zone_of(tick: Tick, run: RunRow) -> Json:
+    text = tick.runs.definition(run.digest) or "{}"
+    tick.deciding += len(text)
+    schedule = json.loads(text).get("schedule")
+    return (isinstance(schedule, dict) and schedule.get("zone")) or "UTC"
 
 
 def give_token(tick: Tick, row: TaskRow) -> None:
@@ -101,21 +140,37 @@ def may_work(tick: Tick, row: TaskRow) -> bool:
     if cache is None or "leads" in passed or "errand" in passed:
         return True
     try:
-        ends = tick.ends_of(row.run, packed)
-        plain = {**packed, "passed": {"tokens": [""]}}  # a token is no part of the work
-        body = rendered(plain, ends, work=tick.effort())
+        body, key = _work_of(tick, row, packed)
         if body.get("inputs") and cache["key"] == "auto" and "inputs" not in passed:
             note_passed(tick, row, packed, errand={"digest": body["inputs"], "fast": cache["inputs"] == "fast"})
             return True
-        key = cache_key(cache, body, context_of(packed, ends), runs_around(tick, row.run)[0], passed.get("inputs"))
     except TaskFailed as error:
         tick.move(row, Move.FAIL, cause=Cause.TEMPLATE, message=str(error))
         return False
     gone = {"gone": passed["hit"]["ticket"], "counted": passed["hit"]["counted"]} if "hit" in passed else {}
-    note_passed(tick, row, packed, hit=None, outputs=body.get("outputs"))
+    note_passed(tick, row, packed, hit=None, key=key, outputs=body.get("outputs"))
     asked = {"sort": CACHE, "key": key, "ttl": cache["ttl"], "workflow": row.workflow, "task": row.name, **gone}
+    keepers = (TaskRef(run.id, WHOLE_RUN) for run in runs_around(tick, row.run))
+    if kept := [name for one in (row.ref, *keepers) for name in tick.book.limits.kept.get(one, ())]:
+        asked["keeps"] = kept
     begin_wait(tick, row, packed, CACHE, [asked])
     return False
+
+
+def _work_of(tick: Tick, row: TaskRow, packed: Mapping[str, Any]) -> tuple[dict[str, Json], str]:
+    """Return the body of a cached task, and its key. Raises TaskFailed(TEMPLATE)."""
+    ends, root = tick.ends_of(row.run, packed), runs_around(tick, row.run)[-1]
+    body = rendered({**packed, "passed": {"tokens": [""]}}, ends, work=tick.effort())  # a token is no part of the work
+    inputs = packed["passed"].get("inputs")
+    return body, cache_key(packed["data"]["cache"], body, context_of(packed, ends), root, inputs)
+
+
+def has_kept_key(tick: Tick, row: TaskRow, packed: Mapping[str, Any]) -> bool:
+    """Tell whether a leader has done the work of its key: with `join: any`, a need may have ended since it asked."""
+    try:
+        return not packed["ends"] or _work_of(tick, row, packed)[1] == packed["passed"].get("key")
+    except TaskFailed:
+        return False
 
 
 def as_approved(row: TaskRow) -> str | None:

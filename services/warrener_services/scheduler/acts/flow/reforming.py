@@ -22,7 +22,8 @@ from warrener.workflows.fields.policy import is_said
 from warrener.workflows.items import Part, read_part
 from warrener.workflows.mending.forms import list_of
 from warrener.workflows.packed import open_section
-from warrener_services.scheduler.acts.dispatch.waiting import forget_passed
+from warrener_services.scheduler.acts.dispatch.loans import borrow
+from warrener_services.scheduler.acts.dispatch.waiting import forget_passed, is_blocked, with_wait_of
 from warrener_services.scheduler.tick.tick import Tick
 
 from .children import pass_urgency_down
@@ -36,6 +37,7 @@ _terms = attrgetter(*_TERMS)
 
 def take_urgency(tick: Tick, row: TaskRow, like: TaskRow) -> None:
     """Give a task that waits the priority and the deadline of another row."""
+    borrow(tick, row, None)  # its run asks for its loans again
     was, priority = row.state, row.priority
     is_same = (row.priority, row.deadline_at) == (like.priority, like.deadline_at)
     if is_same or was not in (State.WAITING, State.READY, State.DEFERRED):
@@ -79,7 +81,7 @@ def reform_queued(tick: Tick, its_map: TaskRow, items: Iterable[TaskRow]) -> Non
     """Give the items that have not begun the form of their map, and the others its urgency."""
     queued = []
     for row in items:
-        if row.state in (State.WAITING, State.READY) and (not row.attempt or row.unmet):
+        if is_blocked(row) or (row.state in (State.WAITING, State.READY) and (not row.attempt or row.unmet)):
             queued.append(row)
         else:
             take_urgency(tick, row, its_map)
@@ -87,6 +89,8 @@ def reform_queued(tick: Tick, its_map: TaskRow, items: Iterable[TaskRow]) -> Non
         forget_passed(tick, row)
         if row.state is State.READY:
             tick.move(row, Move.HOLD, due_at=None)
+        elif is_blocked(row):
+            tick.move(row, Move.UNDEFER, cause=None, message=None)
     reform_items(tick, its_map, queued)
     for row in queued:
         if not row.unmet:
@@ -105,7 +109,7 @@ def reform_items(tick: Tick, its_map: TaskRow, items: list[TaskRow]) -> None:
     is_outdated = is_said(its_map.policy, "outdated")
     if formless := [row for row in items if is_outdated or row.section == UNWRITTEN]:
         for row, section in _sections(tick, its_map, json.loads(its_map.section), formless):
-            tick.rewrite(row, compact(section), templated=True)
+            tick.rewrite(row, compact(with_wait_of(row, section)), templated=True)
 
 
 def _sections(

@@ -22,8 +22,9 @@ from warrener.store.tasks import TaskRow
 from warrener.workflows.definition import Definition
 from warrener.workflows.fields.policy import is_said, policy_of
 from warrener.workflows.submission import facts_of
+from warrener_services.scheduler.acts.dispatch.loans import lend_again
 from warrener_services.scheduler.acts.dispatch.products import promise
-from warrener_services.scheduler.acts.dispatch.waiting import forget_passed
+from warrener_services.scheduler.acts.dispatch.waiting import forget_passed, forget_wait, is_unbegun
 from warrener_services.scheduler.acts.placing.lost_sites import leave_if_lost
 from warrener_services.scheduler.book.soundness import fault_of
 from warrener_services.scheduler.tick.alerts import task_reopened
@@ -253,7 +254,7 @@ def reopen(
     # An item of an old list stays as it is: the new list has one in its place.
     again = {n for n in again if rows[n].parent not in anew or rows[n].parent not in again} | left_out
     # What still waits for one of them counts its needs anew.
-    again |= {n for need, n, _ in needs if need in again and rows[n].state is State.WAITING}
+    again |= {n for need, n, _ in needs if need in again and is_unbegun(rows[n])}
     numbers = {row.name: row.n for row in rows.values() if row.parent is None}
     behind = {n for need, n, _ in needs if need in again and (n in again or rows[n].state in FINAL)}
     _open_sections(tick, run, [rows[n] for n in sorted(behind) if not rows[n].templated], numbers)
@@ -276,11 +277,18 @@ def reopen(
     for need, n, condition in needs:
         if need not in again and n in again and is_joining(rows[n]) and _is_there(tick, rows[need], condition):
             take_in(tick, rows[need], condition, rows[n])
-    for n in sorted(again - unmet.keys()):
-        if rows[n].state is State.WAITING:
-            stand_in_line(tick, rows[n])
+    for n in sorted(again):
+        _begin_again(tick, rows[n], has_needs=n in unmet)
+    lend_again(tick, run, rows.values())
     leave_if_lost(tick, run, rows.values())
     tick.changes.pardoned.append(run.id)
+
+
+def _begin_again(tick: Tick, row: TaskRow, *, has_needs: bool) -> None:
+    if is_joining(row):
+        forget_wait(tick, row)
+    elif not has_needs and row.state is State.WAITING:
+        stand_in_line(tick, row)
 
 
 def _skip_undos(tick: Tick, closing: Iterable[TaskRow], outcome: SoFar) -> None:
@@ -369,8 +377,7 @@ def _items_again(
             continue
         ours = range(one.first, one.first + one.size)  # not those of an earlier list
         everything = course.rows[ref.n].state is State.SUCCEEDED and ref.n not in partly
-        chosen = {row.n for row in items[ref.n] if row.n in ours and (everything or row.state in _ENDED_BADLY)}
-        found |= chosen
+        found |= {row.n for row in items[ref.n] if row.n in ours and (everything or row.state in _ENDED_BADLY)}
     found |= _behind(course, found, lambda n, _: course.rows[n].parent is not None)
     first = {ref.n: one.first for ref, one in maps.items()}
     parents = ((n, course.rows[n].parent) for n in found | again)
@@ -423,6 +430,7 @@ def _reopen(tick: Tick, row: TaskRow, unmet: int) -> None:
         tick.move(row, Move.UNDEFER)
     if row.state is not State.WAITING:
         tick.move(row, Move.REOPEN)
+        forget_wait(tick, row)
     tick.note(row)
     for name, value in _BEGINNING.items():
         setattr(row, name, value)

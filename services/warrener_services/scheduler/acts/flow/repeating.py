@@ -10,9 +10,10 @@ from warrener.errors import Cause, TaskFailed
 from warrener.states import Move, State
 from warrener.store.tasks import TaskRow
 from warrener.values.json_text import Json, compact
-from warrener.workflows.fields.policy import APPROVED, is_said, policy_of
+from warrener.workflows.fields.policy import is_said, policy_of
 from warrener.workflows.fields.repeat import FIRST
 from warrener.workflows.packed import is_done
+from warrener_services.scheduler.acts.dispatch.waiting import as_approved
 from warrener_services.scheduler.tick.tick import Tick
 
 from .readers import is_reader, keep_page
@@ -58,8 +59,8 @@ def asks_to_go_on(tick: Tick, row: TaskRow, exit_code: int | None) -> bool:
         return False
     tick.end_attempt(row, Move.REPEAT, None, "it has saved its state, and goes on", exit_code)
     tick.move(
-        row, Move.REPEAT, due_at=tick.now + _SOON, worker=None, boot=None, ordered_at=None, started_at=None, cause=None,
-        message=None, exit_code=None,
+        row, Move.REPEAT, due_at=tick.now + _SOON, worker=None, boot=None, ordered_at=None, started_at=None,
+        cause=as_approved(row), message=None, exit_code=None,
     )  # fmt: skip
     return True
 
@@ -73,10 +74,10 @@ def begin_anew(tick: Tick, row: TaskRow) -> None:
 def _begin_next(tick: Tick, row: TaskRow, packed: dict[str, Any], output: Json) -> None:
     iteration = packed["item"]["iteration"]
     packed = {**packed, "item": {**packed["item"], "iteration": iteration + 1, "former": output}}
+    packed.get("passed", {}).pop("met", None)  # its conditions may name the iteration
     tick.end_attempt(row, Move.REPEAT, None, f"iteration {iteration:,}", row.exit_code)
-    cause = None if policy_of(row.policy).approve is None else APPROVED  # a person is asked once
     tick.move(
         row, Move.REPEAT, due_at=tick.now + timedelta(seconds=packed["repeat"]["delay_s"]), tries=0, worker=None,
-        boot=None, ordered_at=None, started_at=None, cause=cause, message=None, exit_code=None,
+        boot=None, ordered_at=None, started_at=None, cause=as_approved(row), message=None, exit_code=None,
     )  # fmt: skip
     tick.rewrite(row, compact(packed), templated=True)

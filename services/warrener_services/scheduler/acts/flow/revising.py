@@ -27,7 +27,7 @@ from warrener.workflows.mending.forms import has_other_course, has_other_form, h
 from warrener.workflows.mending.revision import added_in
 from warrener.workflows.planning import Plan, TaskPlan
 from warrener.workflows.submission import facts_of
-from warrener_services.scheduler.acts.dispatch.waiting import forget_passed, packed_of
+from warrener_services.scheduler.acts.dispatch.waiting import forget_passed, with_wait_of
 from warrener_services.scheduler.acts.flow.reforming import keep_ages
 from warrener_services.scheduler.acts.large_runs import LARGE_TASKS, task_row
 from warrener_services.scheduler.acts.placing.paths import longest_paths
@@ -284,7 +284,7 @@ def _reshape(tick: Tick, row: TaskRow, revision: Revision) -> None:
     if not (task.templated and "for_each" in task.section):  # it may have been a map
         close_map(tick, row.ref)
         forget_items(tick, row)
-    like, awaited = revision.row_of(row.name), packed_of(row).get("awaited")  # the items of a map may go on with it
+    like = revision.row_of(row.name)
     forget_passed(tick, row)
     if row.state is State.READY:
         tick.move(row, Move.HOLD, due_at=None)  # its place in the line depends on what changes
@@ -292,11 +292,7 @@ def _reshape(tick: Tick, row: TaskRow, revision: Revision) -> None:
         like.kind, like.lane, like.limits, like.site, like.policy, like.priority, like.weight,
     )  # fmt: skip
     row.minus_path_s, row.level, row.deadline_at = like.minus_path_s, like.level, like.deadline_at
-    text = (
-        compact({**task.section, "awaited": awaited})
-        if awaited and "awaits" in task.section.get("data", ())
-        else task.text
-    )
+    text = compact(with_wait_of(row, task.section)) if task.policy.dispatched and task.templated else task.text
     tick.rewrite(row, text, templated=task.templated)
 
 
