@@ -137,6 +137,21 @@ async def test_a_job_outlasts_a_host_that_is_away_while_it_is_read(
     assert (worker.said["stdout"], job.progress.words, counts_from_s) == ("last\n", "half", float("inf"))
 
 
+async def test_a_job_says_that_its_host_is_down_until_it_has_started(
+    worker: Worker, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("warrener.targets.remote.target._AGAIN_S", 0.1)
+    server, job = shared_sshd(), worker.assignment("true")
+    server.drop()
+    performing = asyncio.create_task(worker.performer.perform(job))
+    try:
+        await until(lambda: job.progress and job.progress.down)
+    finally:
+        server.start()
+    await performing
+    assert not job.progress.down
+
+
 async def test_another_run_finds_its_file_in_the_cache(worker: Worker, travelled: Counter[str]) -> None:
     for run in ("000000000000000a", "000000000000000b"):
         job = worker.assignment(f"cat {run}", inputs=[run])
