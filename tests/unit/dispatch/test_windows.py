@@ -156,3 +156,13 @@ def test_the_times_that_a_backfill_has_before_it_are_expected_until_it_ends(mill
     mill.client.steer_backfill(backfill.id, "cancel")
     mill.later()
     assert (mill.task(run).state, mill.task(run).message) == ("ordered", None)
+
+
+def test_a_waiter_follows_a_fire_that_a_deploy_has_moved(mill: Mill) -> None:
+    mill.put_up("up", schedule="0 14 * * *")
+    run = waiter(mill, "TODAY")
+    mill.put_up("up", schedule="0 15 * * *")
+    assert "2026-03-01T15:00:00Z (expected) (resolved anew for its version 2)" in mill.why(run)
+    mill.go_to("15:00")
+    mill.end()
+    assert mill.task(run).state == "ordered"

@@ -70,6 +70,8 @@ def _look(journal: Journal, project: str, asked: Fields, members: Fields | None)
     row = journal.tx.schedules.load([name]).get(name)
     if not members or members == _TO_COME:
         members = _resolve(journal, name, row, asked, has_waited=bool(members))
+    elif row is not None and asked["skipped"] == "ok" and _was_moved(row, members.get("times", ())):
+        members = {**_resolve(journal, name, row, asked, has_waited=True), "version": row.deployed.version}
     standing: dict[str, _Standing] = {
         f"an earlier run ({n + 1})": (_BEFORE, None) for n in range(members.get("lacks", 0))
     }
@@ -88,9 +90,20 @@ def _look(journal: Journal, project: str, asked: Fields, members: Fields | None)
     )
     interests = [*found.interests, *((topic("runs", project, asked["workflow"]), key) for key in sorted(keys))]
     return found._replace(
+        says=found.says + (f" (resolved anew for its version {members['version']})" if "version" in members else ""),
         interests=interests,
         searches=searches,
         progress={**found.progress, "members": members if is_resolved else None},
+    )
+
+
+def _was_moved(row: ScheduleRow, texts: Sequence[str]) -> bool:
+    """Tell whether a deploy has moved an expected fire. Counted as skipped, it would let a waiter go without a run."""
+    if row.deployed.rule is None:
+        return False
+    timetable = schedule_of(row.deployed.rule).timetable.within()
+    return any(
+        time > row.deployed.since and timetable.seek(time - JUST) != time for time in map(datetime.fromisoformat, texts)
     )
 
 
