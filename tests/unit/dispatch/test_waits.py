@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 import pytest
@@ -225,3 +226,16 @@ def test_a_job_that_cannot_reach_its_host_opens_the_circuit_and_is_its_probe(mil
     mill.deliver(hand.report(grant)) if by_report else beat()
     mill.later()
     assert (mill.task(run).state, mill.client.circuits()) == ("ordered", [])
+
+
+def test_a_wait_goes_into_the_archive_with_its_run_and_comes_back(mill: Mill) -> None:
+    mill.client.announce("a")
+    mill.end(run := mill.begin({"a": call(awaits={"dataset": "a"})}))
+    mill.later()
+    shard = mill.run(run).shard
+    rows = mill.do(lambda tx: tx.past.find(shard, mill.now, 99))
+    mill.do(lambda tx: tx.past.drop(rows, mill.now))
+    assert mill.do(lambda tx: tx.dispatch.waits.count(9)) == 0
+    lines = json.loads(json.dumps([{"table": row.table, **row.fields} for row in rows]))
+    mill.do(lambda tx: tx.past.bring_back(run, lines, mill.now))
+    assert "It has awaited a." in mill.why(run)

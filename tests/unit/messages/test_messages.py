@@ -106,6 +106,11 @@ FIELDS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
         "pieces": some(st.fixed_dictionaries({"stream": st.sampled_from(["stdout", "stderr"]), "text": TEXTS}), 0),
     },
     "nametaken/1": {**SENDER, "host": TEXTS},
+    "ask-looks/1": {
+        "boot": TOKENS, "token": TOKENS,
+        "looks": some(st.fixed_dictionaries({"what": st.just("job"), "at": TEXTS, "job": JSON})),
+    },
+    "sightings/1": {"sightings": some(st.fixed_dictionaries({"state": st.just("there"), "output": JSON}))},
     "ask-ends/1": {"runs": some(RUN_IDS, 0), "token": TOKENS},
     "ends/1": {
         "token": TOKENS,

@@ -29,7 +29,9 @@ def hear_dispatcher(tick: Tick) -> None:
     news, rows = tick.book.dispatch, tick.tx.dispatch
     if news.read_at is None or not news.read_at <= tick.now < news.read_at + SECOND:
         news.read_at, news.is_woken, subscriptions = tick.now, True, []
-        news.circuits = {one.name: one for one in rows.circuits.find(_MOST_CIRCUITS, backwards=True)}
+        # By their names, those of hosts stand in between; sensors may make any number of them.
+        frameworks = rows.circuits.find(_MOST_CIRCUITS, after="h", backwards=True)
+        news.circuits = {one.name: one for one in (*frameworks, *rows.circuits.find(_MOST_CIRCUITS, after="t"))}
         for one in rows.subscriptions.find(MOST_SUBSCRIPTIONS):
             with suppress(ValueError, TypeError, AttributeError):  # a damaged one must not stop the scheduler
                 subscriptions.append((one.name, one.project, filter_of(one.rule)))
