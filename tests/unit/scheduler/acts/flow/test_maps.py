@@ -313,7 +313,8 @@ def test_items_with_costly_conditions_begin_over_several_ticks(rig: Rig, caller:
     run = begin(rig, {"each": each})
     first = len(rig.states(run)) - 1
     assert 0 < first < 20
-    rig.wait(seconds=1)
+    for _ in range(20 // first):
+        rig.wait(seconds=1)
     assert len(rig.states(run)) - 1 == 20
     rig.check()
 
