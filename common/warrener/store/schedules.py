@@ -102,6 +102,8 @@ class FireRow(NamedTuple):
     reason: str | None = None
     detail: str | None = None
     run: RunId | None = None
+    run_state: str | None = None
+    """How its run had ended when it left the store."""
 
 
 def new_fire(deployed: DeployedRow, logical: datetime, origin: str, zone: ZoneInfo, now: datetime) -> FireRow:

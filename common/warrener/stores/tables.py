@@ -728,6 +728,7 @@ fires = Table(
     Column("reason", Text),
     Column("detail", Text),
     Column("run", Text),
+    Column("run_state", Text),
     PrimaryKeyConstraint("schedule", "logical_time", "origin"),
     Index("fires_at", "at"),
     _partial("fires_waiting", IS_WAITING, "schedule", "logical_time"),

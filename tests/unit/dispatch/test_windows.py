@@ -10,6 +10,7 @@ import pytest
 from mill import Mill
 from rig import call, job, jobber
 from warrener.errors import Refused
+from warrener.ids import shard_of
 from warrener.rules.ordering import NEVER
 from warrener.rules.time.windows import read_window
 from warrener.values.zones import zone_of
@@ -70,6 +71,22 @@ def test_a_skipped_fire_tells_its_waiters(mill: Mill, rule: str, state: str) -> 
     run = waiter(mill, "HOUR", skipped=rule)
     mill.go_to("12:50")
     assert mill.task(run).state == state
+
+
+@pytest.mark.parametrize(
+    ("cause", "skipped", "end", "state"),
+    [("error", "ok", "failed", "upstream_failed"), (None, "fail", "succeeded", "ordered")],
+)
+def test_an_archived_run_counts_as_it_ended(mill: Mill, cause: str | None, skipped: str, end: str, state: str) -> None:
+    mill.put_up("up", schedule="30 * * * *")
+    mill.go_to("12:30")
+    mill.end(**({"cause": cause} if cause else {}))
+    mill.go_to("13:00")
+    (fire,) = mill.client.fires("up").fires
+    mill.do(lambda tx: tx.past.drop(tx.past.find(shard_of(fire.run), mill.now, 100), mill.now))
+    assert not mill.do(lambda tx: tx.runs.load([fire.run]))
+    assert mill.task(waiter(mill, "HOUR-1", skipped=skipped)).state == state
+    assert mill.client.fires("up").fires[0].run_state == end
 
 
 def test_a_failure_fails_its_waiters_at_once_unless_they_hope_for_a_rerun(mill: Mill) -> None:

@@ -162,13 +162,20 @@ def _of_times(journal: Journal, row: ScheduleRow, texts: Sequence[str]) -> dict[
     first = _first_fire(journal, row, times[0], ledger) or row.next_at
     for fire in ledger:
         fires[fire.logical_time].add(fire.state)
-    runs = {one.time: one for one in sorted(journal.rows.runs_between(*span), key=_promise)}
+    found = {one.run: one for one in journal.rows.runs_between(*span)}
+    if any(fire.run and fire.run not in found for fire in ledger):  # read anew: a run may have left just now
+        found = {**_archived(journal.tx.fires.between(*span)), **found}
+    runs = {one.time: one for one in sorted(found.values(), key=_promise)}
     return {
         text: (runs[time].state, runs[time].run)
         if time in runs
         else (_without_run(row, time, fires[time], first), None)
         for text, time in zip(texts, times, strict=True)
     }
+
+
+def _archived(fires: Sequence[FireRow]) -> dict[RunId, RunOfTime]:
+    return {one.run: RunOfTime(one.logical_time, one.run, one.run_state) for one in fires if one.run and one.run_state}
 
 
 def _promise(run: RunOfTime) -> tuple[bool, bool, str]:

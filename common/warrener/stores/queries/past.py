@@ -7,7 +7,20 @@ from datetime import datetime
 from functools import lru_cache
 from typing import Any
 
-from sqlalchemy import Column, ColumnElement, Connection, Table, and_, delete, exists, select, text, tuple_, update
+from sqlalchemy import (
+    Column,
+    ColumnElement,
+    Connection,
+    Table,
+    and_,
+    bindparam,
+    delete,
+    exists,
+    select,
+    text,
+    tuple_,
+    update,
+)
 from sqlalchemy.dialects import postgresql, sqlite
 
 from warrener.errors import Refused
@@ -15,6 +28,7 @@ from warrener.ids import DEFAULT_PROJECT, RunId, RunKey, shard_of
 from warrener.runs import FINAL
 from warrener.states import FINAL as OVER
 from warrener.store.past import PastRow
+from warrener.store.schedules import schedule_name
 from warrener.stores.queries.intents import is_wanted
 from warrener.stores.rows import Rows, one_of
 from warrener.stores.tables import (
@@ -23,6 +37,7 @@ from warrener.stores.tables import (
     attempts,
     deaths,
     deployed,
+    fires,
     interventions,
     items,
     letters,
@@ -48,6 +63,10 @@ _PAGES_AT_ONCE = 500
 
 _UNUSED = ~exists().where(runs.c.digest == workflows.c.digest) & ~exists().where(
     deployed.c.digest == workflows.c.digest
+)
+
+_FIRE_OF_RUN = update(fires).where(
+    fires.c.schedule == bindparam("name"), fires.c.logical_time == bindparam("time"), fires.c.run == bindparam("id")
 )
 
 _TABLES = {table.name: table for table in (*_PARTS, runs)}
@@ -84,11 +103,24 @@ class SqlPast:
 
     def drop(self, rows: Sequence[PastRow], before: datetime) -> None:
         over = self._still_over({row.run for row in rows}, before)
+        self._tell_fires([row.run for row in rows if row.table == runs.name and row.run in over])
         for name, table in _TABLES.items():
             keys = [_key_of(table, row) for row in rows if row.table == name and row.run in over]
             if keys:
                 found, given = _is_one_of(table, self._connection.dialect.name)
                 self._connection.execute(delete(table).where(found), given.bind(keys))
+
+    def _tell_fires(self, leaving: Collection[RunId]) -> None:
+        """Keep the ends of runs with their fires: a window may reach further back than the store keeps runs."""
+        among, given = one_of(self._connection, runs.c.id, leaving)
+        query = select(runs.c.id, runs.c.project, runs.c.workflow, runs.c.logical_time, runs.c.state)
+        ends = [
+            {"name": schedule_name(project, workflow), "time": time, "id": run, "run_state": state}
+            for run, project, workflow, time, state in self._connection.execute(query.where(among), given)
+            if time is not None
+        ]
+        if ends:
+            self._connection.execute(_FIRE_OF_RUN, ends)
 
     def unused_definitions(self, limit: int) -> Sequence[str]:
         query = select(workflows.c.digest).where(_UNUSED).order_by(workflows.c.digest).limit(limit)

@@ -91,7 +91,7 @@ def fire_page(tx: Transaction, name: str, before: datetime, limit: int) -> FireP
 
     def view(fire: FireRow) -> FireView:
         origin = "clock" if fire.origin == CLOCK else "hand" if fire.origin.startswith(HAND) else None
-        state = runs[fire.run].state if fire.run in runs else None
+        state = runs[fire.run].state if fire.run in runs else fire.run_state
         return FireView(**fire._asdict() | {"origin": origin or f"backfill:{fire.origin}", "run_state": state})
 
     return FirePage(fires=shown(fires, view), folded=shown(days, lambda one: FoldedDayView(**one._asdict())), next=last)

@@ -11,7 +11,19 @@ branch_labels = None
 depends_on = None
 
 _TEXT, _WHOLE, _SHARD, _MOMENT, _FLAG = sa.Text, sa.Integer, sa.SmallInteger, sa.BigInteger, sa.Boolean
-_OPTIONAL = {"digest", "rule", "paused_at", "next_at", "due_at", "filled_to", "reason", "detail", "run", "finished_at"}
+_OPTIONAL = {
+    "digest",
+    "rule",
+    "paused_at",
+    "next_at",
+    "due_at",
+    "filled_to",
+    "reason",
+    "detail",
+    "run_state",
+    "run",
+    "finished_at",
+}
 
 
 def upgrade() -> None:
@@ -31,7 +43,7 @@ def upgrade() -> None:
     _create("stirs", 1, id=sa.BigInteger().with_variant(_WHOLE, "sqlite"), shard=_SHARD, schedule=_TEXT)
     _create(
         "fires", 3, schedule=_TEXT, logical_time=_MOMENT, origin=_TEXT, offset_s=_WHOLE, tz=_TEXT, version=_WHOLE,
-        at=_MOMENT, state=_TEXT, reason=_TEXT, detail=_TEXT, run=_TEXT,
+        at=_MOMENT, state=_TEXT, reason=_TEXT, detail=_TEXT, run=_TEXT, run_state=_TEXT,
     )  # fmt: skip
     _create("folded_fires", 2, schedule=_TEXT, day=_MOMENT, started=_WHOLE, skipped=_WHOLE, seconds=sa.LargeBinary)
     _create(

@@ -62,10 +62,11 @@ class SqlFires:
         return found
 
     def ends(self, backfill: BackfillRow) -> Mapping[str, int]:
-        query = select(runs.c.state, func.count()).select_from(fires.join(runs, runs.c.id == fires.c.run))
-        ours = fires.c.schedule == backfill.deployed.schedule, fires.c.origin == backfill.id
+        state = func.coalesce(runs.c.state, fires.c.run_state)
+        query = select(state, func.count()).select_from(fires.outerjoin(runs, runs.c.id == fires.c.run))
+        ours = fires.c.schedule == backfill.deployed.schedule, fires.c.origin == backfill.id, state.is_not(None)
         query = query.where(*ours, fires.c.logical_time.between(backfill.begins_at, backfill.ends_at))
-        return {row[0]: row[1] for row in self._connection.execute(query.group_by(runs.c.state))}
+        return {row[0]: row[1] for row in self._connection.execute(query.group_by(state))}
 
     def folded(self, schedule: str, before: datetime, limit: int) -> Sequence[FoldedDay]:
         query = select(*(folded_fires.c[name] for name in FoldedDay._fields)).order_by(folded_fires.c.day.desc())
