@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Protocol
@@ -23,6 +23,10 @@ class RunTimes(Protocol):
 
     def of(self, workflow: str, limit: int) -> dict[str, float]:
         """Return the means of a workflow's tasks in seconds, by the tasks' names; the latest if there are more."""
+        ...
+
+    def of_all(self, workflows: Collection[str], limit: int) -> dict[str, dict[str, float]]:
+        """Return the means of each of some workflows; of none if they have more than `limit` together."""
         ...
 
     def keep(self, rows: Sequence[RunTime]) -> None:

@@ -142,6 +142,8 @@ async def test_run_times_are_kept_written_over_and_forgotten(store: Store) -> No
     await store.transact(lambda tx: tx.run_times.keep([]))
     assert await store.read(lambda tx: tx.run_times.of("w", 10)) == {"a": 0.1, "b": 2.5}
     assert await store.read(lambda tx: tx.run_times.of("w", 1)) == {"a": 0.1}
+    assert await store.read(lambda tx: tx.run_times.of_all(["w", "new"], 2)) == {"w": {"a": 0.1, "b": 2.5}, "new": {}}
+    assert await store.read(lambda tx: tx.run_times.of_all(["w", "new"], 1)) == {}
     assert await store.transact(lambda tx: tx.run_times.forget(later, 1)) == 1
     assert await store.transact(lambda tx: tx.run_times.forget(later, 10)) == 1
     assert await store.read(lambda tx: tx.run_times.of("w", 10)) == {"a": 0.1}

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from datetime import datetime
 
 from sqlalchemy import Connection, delete, select, tuple_
 from sqlalchemy.dialects import postgresql, sqlite
 
 from warrener.store.run_times import RunTime
+from warrener.stores.rows import one_of
 from warrener.stores.tables import run_times
 
 
@@ -22,6 +23,15 @@ class SqlRunTimes:
         query = select(run_times.c.task, run_times.c.mean_s).where(run_times.c.workflow == workflow)
         rows = self._connection.execute(query.order_by(run_times.c.at.desc()).limit(limit))
         return {task: mean_s for task, mean_s in rows}  # noqa: C416 - dict() of rows is not typed
+
+    def of_all(self, workflows: Collection[str], limit: int) -> dict[str, dict[str, float]]:
+        among, given = one_of(self._connection, run_times.c.workflow, workflows)
+        query = select(run_times.c.workflow, run_times.c.task, run_times.c.mean_s).where(among)
+        rows = self._connection.execute(query.limit(limit + 1), given).all()
+        found: dict[str, dict[str, float]] = {workflow: {} for workflow in workflows}
+        for workflow, task, mean_s in rows:
+            found[workflow][task] = mean_s
+        return found if len(rows) <= limit else {}
 
     def keep(self, rows: Sequence[RunTime]) -> None:
         if not rows:

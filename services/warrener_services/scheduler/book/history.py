@@ -18,7 +18,7 @@ from warrener.store.run_times import RunTime
 SHORTEST_S = 0.01
 """Shorter run times count as this: a queue could not tell the difference."""
 
-MAX_WORKFLOWS = 500
+MAX_WORKFLOWS = 20_000
 MAX_TASKS_OF_ONE = 5_000
 MAX_TASKS = 50_000
 

@@ -6,7 +6,7 @@ All runs of a definition share their needs, so ranks are computed again only whe
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 from warrener.rules.upward_rank import upward_ranks
 from warrener.store.tasks import TaskRow
@@ -33,6 +33,14 @@ def longest_paths(tick: Tick, plan: Plan) -> Sequence[float]:
     seconds = upward_ranks([task.needs for task in plan.tasks], _expected(plan, book.history))
     _keep(book, plan, Paths(book.history.version(plan.name) if learned else None, seconds))
     return seconds
+
+
+def read_run_times(tick: Tick, workflows: Iterable[str]) -> None:
+    """Ask the store once for workflows that are about to get runs; else each of them asks."""
+    history = tick.book.history
+    if unread := {name for name in workflows if not history.has_read(name)}:
+        for name, means_s in sorted(tick.tx.run_times.of_all(unread, MAX_TASKS_OF_ONE).items()):
+            history.take_in(name, means_s)
 
 
 def _expected(plan: Plan, history: History) -> list[float]:

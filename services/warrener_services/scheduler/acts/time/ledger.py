@@ -19,6 +19,7 @@ from warrener.workflows.definition import Definition
 from warrener.workflows.submission import Planner
 from warrener.workflows.templates.filters import Effort
 from warrener.workflows.time.params import params_at
+from warrener_services.scheduler.acts.placing.paths import read_run_times
 from warrener_services.scheduler.acts.submissions import take_in
 from warrener_services.scheduler.tick.tick import MOST_PLANNING, Tick
 
@@ -36,8 +37,8 @@ class FireLedger:
     def __init__(self, tick: Tick, rows: Collection[ScheduleRow]) -> None:
         self.tick, self._planned = tick, tick.planning
         self.fires: dict[tuple[str, datetime, str], FireRow] = {}
-        self._digests = {
-            row.deployed.digest for row in rows if row.deployed.digest is not None and _may_fire(row, tick)
+        self._unread = {
+            row.deployed.digest: row.deployed.workflow for row in rows if row.deployed.digest and _may_fire(row, tick)
         }
         self._texts: dict[str, str] = {}
         ended = {run.id for run in tick.runs.ended if run.state in FINAL}
@@ -105,10 +106,11 @@ class FireLedger:
         return run
 
     def _text(self, deployed: DeployedRow) -> str:
-        """Return a definition; the short ones of all schedules that may fire are read together."""
+        """Return a definition; the short ones of all schedules that may fire are read together, like run times."""
         assert deployed.digest is not None
-        if self._digests:
-            self._texts, self._digests = self.tick.tx.runs.short_definitions(self._digests), set()
+        if self._unread:
+            read_run_times(self.tick, self._unread.values())
+            self._texts, self._unread = self.tick.tx.runs.short_definitions(self._unread), {}
         if deployed.digest not in self._texts:
             text = self.tick.runs.definition(deployed.digest)
             assert text is not None, "its definition is gone"

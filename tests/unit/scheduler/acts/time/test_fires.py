@@ -44,6 +44,14 @@ def test_a_run_has_the_logical_time_and_the_parameters_of_its_fire(office: Offic
     assert office.all_runs() == [run.id]
 
 
+def test_a_fire_asks_for_no_run_times_of_its_own(office: Office, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("warrener.stores.queries.run_times.SqlRunTimes.of", None)
+    office.deploy(MINUTELY)
+    office.go_to("11:59:59.5")
+    office.go_to("12:00:07")
+    assert office.run(office.fires()[0].run).state == "running"
+
+
 @pytest.mark.parametrize(
     ("overlap", "started"),
     [
