@@ -50,12 +50,16 @@ async def test_a_deployed_definition_stays_without_runs(store: Store) -> None:
 async def test_a_backfill_knows_its_runs(store: Store) -> None:
     backfill = BackfillRow(FIRST, "b", TIMES[0], TIMES[2], 1, False, False, "batch", 2, "me", NOW, NOW)
     await store.transact(lambda tx: (tx.schedules.deploy(FIRST, 1), tx.schedules.add_backfill(backfill)))
-    runs = [run_row("a", origin="b"), run_row("b", origin="b", state="failed", finished_at=NOW), run_row("c")]
+    failed = run_row("b", origin="b", state="failed", finished_at=NOW - DAY, logical_time=TIMES[1])
+    runs = [run_row("a", origin="b"), failed, run_row("c")]
     fires = [fire._replace(origin="b", run=run.id) for fire, run in zip(FIRES, runs[:2], strict=False)]
     backfill.started = 2
     await write(store, Changes(new_runs=runs, fires=fires, backfills=[backfill]))
     assert await store.read(lambda tx: tx.schedules.going([NAME])) == {(NAME, "b"): [runs[0].id]}
     assert await store.read(lambda tx: tx.schedules.open_backfills([NAME])) == [backfill]
+    assert await store.read(lambda tx: tx.fires.ends(backfill)) == {"accepted": 1, "failed": 1}
+    await store.transact(lambda tx: tx.past.drop(tx.past.find(failed.shard, NOW, 9), NOW))
+    assert await store.read(lambda tx: tx.runs.load([failed.id])) == {}
     assert await store.read(lambda tx: tx.fires.ends(backfill)) == {"accepted": 1, "failed": 1}
 
 
