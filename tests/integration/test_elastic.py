@@ -141,7 +141,7 @@ def test_of_two_programs_one_acts_and_the_other_takes_over(place: Place) -> None
     for pid in place.pids().values():
         os.kill(pid, signal.SIGKILL)  # the other one must replace them
     place.fleet.wait_until("elastic2", lambda: place.fleet.log_of("elastic2").count('"started a worker"') >= 3)
-    assert len(place.pids()) == 3
+    until_now(place.pids, lambda pids: len(pids) == 3, within_s=5)  # /proc shows a command only after its exec
 
 
 def test_a_wrong_file_of_rules_is_refused_with_a_sentence(place: Place) -> None:
