@@ -35,10 +35,7 @@ def register(app: typer.Typer) -> None:
 def stats(*, project: InProject = None, as_json: AsJson = False) -> None:
     """Count the questions to the cache: asked = returned + waited + executed."""
     from warrener.client.blocking import Client
-    from warrener_services.cli.screen import (
-        say,
-        say_json,
-    )
+    from warrener_services.cli.screen import say, say_json
 
     with Client() as client:
         one = client.cache_stats(project=project)
@@ -52,13 +49,7 @@ def stats(*, project: InProject = None, as_json: AsJson = False) -> None:
 def list_keys(*, project: InProject = None, as_json: AsJson = False) -> None:
     """List the keys, each with the task that has made its result."""
     from warrener.client.blocking import Client
-    from warrener_services.cli.screen import (
-        ago,
-        one_line,
-        say,
-        say_json,
-        show_table,
-    )
+    from warrener_services.cli.screen import ago, one_line, say, say_json, show_table
 
     with Client() as client:
         found = all_pages(lambda after: client.cached(project=project, after=after), lambda one: one.key)

@@ -36,13 +36,7 @@ def register(app: typer.Typer) -> None:
 def list_circuits(*, as_json: AsJson = False) -> None:
     """List the circuits that are open, or have had faults."""
     from warrener.client.blocking import Client
-    from warrener_services.cli.screen import (
-        ago,
-        one_line,
-        say,
-        say_json,
-        show_table,
-    )
+    from warrener_services.cli.screen import ago, one_line, say, say_json, show_table
 
     with Client() as client:
         found = client.circuits()

@@ -68,13 +68,7 @@ class _Consumers:
     def overview(self, *, project: InProject = None, as_json: AsJson = False) -> None:
         """List them, with how far they are behind and what they have decided."""
         from warrener.client.blocking import Client
-        from warrener_services.cli.screen import (
-            ago,
-            one_line,
-            say,
-            say_json,
-            show_table,
-        )
+        from warrener_services.cli.screen import ago, one_line, say, say_json, show_table
 
         with Client() as client:
             found = all_pages(
@@ -104,13 +98,7 @@ class _Consumers:
     ) -> None:
         """Show what became of the latest events; `-n 1 --json` has a whole body."""
         from warrener.client.blocking import Client
-        from warrener_services.cli.screen import (
-            ago,
-            one_line,
-            say,
-            say_json,
-            show_table,
-        )
+        from warrener_services.cli.screen import ago, one_line, say, say_json, show_table
 
         with Client() as client:
             found = client.uptakes(self._sort, name, project=project, outcome=outcome, before=before, limit=count)
@@ -174,9 +162,7 @@ def apply(
     from warrener.client.blocking import Client
     from warrener.workflows.data.consumers import checked_sources
     from warrener.workflows.reading.admin_files import read_admin_file
-    from warrener_services.cli.screen import (
-        say_aside,
-    )
+    from warrener_services.cli.screen import say_aside
 
     with Client() as client:
         applied = client.apply_sources(read_admin_file(file, checked_sources), dry_run=dry_run)

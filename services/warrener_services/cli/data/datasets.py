@@ -95,13 +95,7 @@ def check(
 def list_datasets(*, project: InProject = None, as_json: AsJson = False) -> None:
     """List the data sets."""
     from warrener.client.blocking import Client
-    from warrener_services.cli.screen import (
-        ago,
-        say,
-        say_json,
-        show_table,
-        span,
-    )
+    from warrener_services.cli.screen import ago, say, say_json, show_table, span
 
     with Client() as client:
         found = all_pages(lambda after: client.datasets(project=project, after=after), lambda one: one.dataset)
@@ -132,13 +126,7 @@ def show(
 ) -> None:
     """Show the versions of a data set, who made them, and the workflows that a new one would start."""
     from warrener.client.blocking import Client
-    from warrener_services.cli.screen import (
-        ago,
-        one_line,
-        say,
-        say_json,
-        show_table,
-    )
+    from warrener_services.cli.screen import ago, one_line, say, say_json, show_table
 
     if upstream and downstream:
         raise Refused("ask for one of --upstream and --downstream")
@@ -185,26 +173,19 @@ def _tree(view: DatasetDetail, *, upstream: bool) -> Iterator[str]:
 
 
 def _state(view: PartitionView) -> str:
-    from warrener_services.cli.screen import (
-        one_line,
-    )
+    from warrener_services.cli.screen import one_line
 
     remarks = view.reason or ", ".join(f"{name} {result}" for name, result in view.checks.items() if result != "passed")
     return one_line(f"{view.state} ({remarks})") if remarks else view.state
 
 
 def _maker(view: PartitionView) -> str:
-    from warrener_services.cli.screen import (
-        one_line,
-    )
+    from warrener_services.cli.screen import one_line
 
     return one_line(f"{view.by.removeprefix('workflow ')} {view.run}/{view.task}" if view.run else view.by)
 
 
 def _tell(view: PartitionView, *, as_json: bool) -> None:
-    from warrener_services.cli.screen import (
-        say,
-        say_json,
-    )
+    from warrener_services.cli.screen import say, say_json
 
     say_json(view) if as_json else say(f"Version {view.version} of {view.dataset} is {_state(view)}.")

@@ -36,12 +36,7 @@ def register(app: typer.Typer) -> None:
 def list_subscriptions(*, project: InProject = None, as_json: AsJson = False) -> None:
     """List the subscriptions."""
     from warrener.client.blocking import Client
-    from warrener_services.cli.screen import (
-        one_line,
-        say,
-        say_json,
-        show_table,
-    )
+    from warrener_services.cli.screen import one_line, say, say_json, show_table
 
     with Client() as client:
         found = client.subscriptions(project=project)
@@ -106,12 +101,8 @@ def events(
 ) -> None:
     """Print events in their order, each as a line of JSON."""
     from warrener.client.blocking import Client
-    from warrener_services.cli.screen import (
-        as_json as json_line,
-    )
-    from warrener_services.cli.screen import (
-        say,
-    )
+    from warrener_services.cli.screen import as_json as json_line
+    from warrener_services.cli.screen import say
 
     with Client() as client:
         while (page := client.events(name, after=after, wait_s=10 * follow, project=project)).events or follow:
