@@ -100,7 +100,6 @@ class Engine:
     def __init__(self, terms: Terms) -> None:
         self._terms = terms
         self._tick: Tick | None = None
-        self._is_called = False  # whether another program has work for the dispatcher
         self.book = Book(fleet=Fleet(terms.workers_most))
 
     def load(self, tx: Transaction, epochs: Mapping[int, int], now: datetime) -> list[Message]:
@@ -214,8 +213,8 @@ class Engine:
         tell(tick)
         stir_schedules(tick)
         self._leave_out(tx, now)
-        has_memos = tell_dispatcher(tick) or self._is_called
-        changes, self._is_called = tick.close(sent), False
+        has_memos = tell_dispatcher(tick)
+        changes = tick.close(sent)
         posted = [message for _, message in tick.out.posted]
         halfway = [*tick.runs.halfway, "scheduler.wished"] if changes.wanted else tick.runs.halfway
         return Effects(
@@ -285,7 +284,7 @@ class Engine:
             case Wake() if not self.book.epochs.keys().isdisjoint(body.shards):
                 self.book.look_at = tick.now
                 if body.dispatch:
-                    self.book.dispatch.is_woken = self._is_called = True
+                    self.book.dispatch.is_woken = self.book.dispatch.is_called = True
             case Wake():
                 pass  # for another scheduler
             case _:

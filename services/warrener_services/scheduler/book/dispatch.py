@@ -27,3 +27,5 @@ class DispatchNews:
     read_at: datetime | None = None
     is_woken: bool = True
     """Whether the store may have wakeups."""
+    is_called: bool = False
+    """Whether another program has work for the dispatcher."""

@@ -58,7 +58,8 @@ def tell_dispatcher(tick: Tick) -> bool:
     is_urgent = any(memo.about not in _PATIENT for memo in tick.changes.memos)
     if is_urgent and not tick.book.owns(DISPATCH_SHARD):
         tick.out.hint("wake", Wake(shards=[DISPATCH_SHARD], dispatch=True))
-    return is_urgent
+    is_called, tick.book.dispatch.is_called = tick.book.dispatch.is_called, False
+    return is_urgent or is_called
 
 
 def _keep_events(tick: Tick, events: Sequence[tuple[str, RunId, str, str]]) -> None:
