@@ -36,7 +36,7 @@ class About(StrEnum):
     MADE = "made"  # a task has computed the result that others wait for
     PROMISE = "promise"  # a task will produce data sets
     PRODUCED = "produced"  # a task has done so
-    RUNS = "runs"  # runs have begun or ended, or fires were decided
+    RUNS = "runs"  # runs have begun, ended or taken a limit, or fires were decided
     EVENTS = "events"  # a subscription asks for these
     DOWN = "down"  # a circuit has had a fault
     UP = "up"  # its target has answered

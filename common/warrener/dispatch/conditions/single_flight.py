@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection, Sequence
 from functools import partial
 
 from warrener.dispatch.conditions.findings import Fields, Inquiry, WaitFinding
-from warrener.dispatch.topics import CACHE, task_name
-from warrener.ids import TaskRef
+from warrener.dispatch.topics import CACHE, KEPT, task_name
+from warrener.ids import RunId, TaskRef
 from warrener.rules.limits import RUN, uses_of
 from warrener.states import FINAL, IN_FLIGHT
 from warrener.store.dispatch import LOAN, ResultRow, WaitRow, WakeReason
+from warrener.store.limits import WHOLE_RUN
 from warrener.values.zones import SECOND
 
 
@@ -17,20 +19,12 @@ def look_at_cache(inquiry: Inquiry, wait: WaitRow, asked: Fields, progress: Fiel
     """Return the result of a key, or follow its leader, or lead.
 
     `asked["gone"]` names a result whose files are gone, and `asked["counted"]` how its hit was counted.
+    `asked["around"]` are the runs that the run of the task works for.
     """
     journal, key, counted = inquiry.journal, asked["key"], progress.get("counted", asked.get("counted"))
     result = inquiry.once((CACHE, key), partial(journal.rows.results.one, key))
     if result is not None and result.output is None:
-        if "keeps" in asked and _holds_up(inquiry, wait, asked["keeps"], result):
-            says = f"it works by itself, as it keeps a limit that {result.run}/{result.task} needs for the same work"
-            return WaitFinding(WakeReason.LEAD, says, None, _count(inquiry, wait, counted, "executed"))
-        return WaitFinding(
-            None,
-            f"the same work, which runs in {result.run}/{result.task}",
-            None,
-            _count(inquiry, wait, counted, "waited"),
-            [(CACHE, key), (LOAN, task_name(TaskRef(result.run, result.n)))],
-        )
+        return _follow(inquiry, wait, [wait.run, *asked.get("around", ())], result, counted)
     is_gone = result is not None and result.ticket == asked.get("gone")
     if result is not None and not is_gone and wait.at - result.at < asked["ttl"] * SECOND:
         progress = _count(inquiry, wait, counted, counted or "returned")
@@ -46,13 +40,27 @@ def look_at_cache(inquiry: Inquiry, wait: WaitRow, asked: Fields, progress: Fiel
     return WaitFinding(WakeReason.LEAD, says, None, _count(inquiry, wait, counted, "executed"))
 
 
-def _holds_up(inquiry: Inquiry, wait: WaitRow, kept: list[str], result: ResultRow) -> bool:
-    """Tell whether a leader may be waiting for a limit that its follower keeps: then neither would ever go on."""
-    ref = TaskRef(result.run, result.n)
+def _follow(
+    inquiry: Inquiry, wait: WaitRow, runs: Sequence[RunId], result: ResultRow, counted: str | None
+) -> WaitFinding:
+    """Follow a leader, unless it may wait for a limit that the follower or its `runs` keep: neither would go on."""
+    ref, name = TaskRef(result.run, result.n), f"{result.run}/{result.task}"
     leader = inquiry.once(ref, partial(inquiry.journal.tx.tasks.load, [ref])).get(ref)
-    if leader is None or leader.state in IN_FLIGHT or leader.state in FINAL:
-        return False
-    return any(use.name in kept and (result.run, use.keep) != (wait.run, RUN) for use in uses_of(leader.limits))
+    interests = [(CACHE, result.key), (LOAN, task_name(ref))]
+    if leader is not None and (uses := uses_of(leader.limits)):
+        needed = {use.name for use in uses if (result.run, use.keep) != (wait.run, RUN)}
+        if leader.state not in IN_FLIGHT | FINAL and _keeps_any(inquiry, wait, runs, needed):
+            says = f"it works by itself, as it keeps a limit that {name} needs for the same work"
+            return WaitFinding(WakeReason.LEAD, says, None, _count(inquiry, wait, counted, "executed"))
+        interests += [(KEPT, run) for run in runs]
+    says = f"the same work, which runs in {name}"
+    return WaitFinding(None, says, None, _count(inquiry, wait, counted, "waited"), interests)
+
+
+def _keeps_any(inquiry: Inquiry, wait: WaitRow, runs: Sequence[RunId], names: Collection[str]) -> bool:
+    kept = inquiry.once(KEPT, lambda: {(one.run, one.n, one.name) for one in inquiry.journal.tx.limits.kept()})
+    keepers = [(wait.run, wait.n), *((run, WHOLE_RUN) for run in runs)]
+    return any((*keeper, name) in kept for keeper in keepers for name in names)
 
 
 def _count(inquiry: Inquiry, wait: WaitRow, before: str | None, now: str) -> Fields:

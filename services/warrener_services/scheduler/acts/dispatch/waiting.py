@@ -18,7 +18,6 @@ from warrener.errors import Cause, TaskFailed
 from warrener.ids import RunId, TaskRef, new_token
 from warrener.states import Move, State
 from warrener.store.dispatch import About
-from warrener.store.limits import WHOLE_RUN
 from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
 from warrener.values.json_text import Json, compact
@@ -150,9 +149,8 @@ def may_work(tick: Tick, row: TaskRow) -> bool:
     gone = {"gone": passed["hit"]["ticket"], "counted": passed["hit"]["counted"]} if "hit" in passed else {}
     note_passed(tick, row, packed, hit=None, key=key, outputs=body.get("outputs"))
     asked = {"sort": CACHE, "key": key, "ttl": cache["ttl"], "workflow": row.workflow, "task": row.name, **gone}
-    keepers = (TaskRef(run.id, WHOLE_RUN) for run in runs_around(tick, row.run))
-    if kept := [name for one in (row.ref, *keepers) for name in tick.book.limits.kept.get(one, ())]:
-        asked["keeps"] = kept
+    if around := [run.id for run in runs_around(tick, row.run)[1:]]:
+        asked["around"] = around
     begin_wait(tick, row, packed, CACHE, [asked])
     return False
 

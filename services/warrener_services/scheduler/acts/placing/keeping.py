@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from warrener.dispatch.topics import KEPT
 from warrener.ids import RunId, TaskRef
 from warrener.lanes import Lane
 from warrener.rules.limits import ATTEMPT
 from warrener.runs import FINAL
 from warrener.states import State
+from warrener.store.dispatch import About
 from warrener.store.intents import Intent, Wish
 from warrener.store.limits import WHOLE_RUN, KeptLimit
 from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
+from warrener.values.json_text import compact
 from warrener_services.scheduler.book.limits import keeper_of
 from warrener_services.scheduler.book.soundness import sound
 from warrener_services.scheduler.tick.profiles import first_profile
@@ -31,6 +34,7 @@ def take_limits(tick: Tick, row: TaskRow, line: Lane) -> None:
         tick.changes.kept.append(one)
     if any(one.n == WHOLE_RUN for one in kept):
         reline_soon(tick, row.run)
+        tick.memo(About.RUNS, "", compact([(KEPT, row.run)]))  # one of its tasks may follow one that needs the limit
 
 
 def give_back(tick: Tick) -> None:
