@@ -16,9 +16,11 @@ from warrener.ids import RunId
 from warrener.rules.alerts import Alert, AlertKind, Severity
 from warrener.rules.data.partitions import VersionState, grade, state_by
 from warrener.rules.retries import duration_text
-from warrener.store.dispatch import DatasetRow, VersionRow
+from warrener.store.dispatch import DatasetRow, DispatchRows, Uptake, VersionRow
 from warrener.values.json_text import Json, compact
 from warrener.values.zones import stamp
+
+_LOOKED_BACK = 1_000
 
 
 class Announcement(NamedTuple):
@@ -90,7 +92,28 @@ def _amend(journal: Journal, project: str, before: VersionRow, row: VersionRow, 
         _keep(journal, project, [row], are_new=False)
         if not grade(row.state):
             invalidate(journal, made_from(journal, row))
+            _set_back(journal, row.topic)
+        elif not grade(before.state):
+            _offer_again(journal.rows, row)
     return row
+
+
+def _set_back(journal: Journal, name: str) -> None:
+    """Let a data set be as old as its newest version that is still usable."""
+    last = journal.rows.versions.find(_LOOKED_BACK, backwards=True, topic=name)
+    row, newest_at = journal.rows.datasets.get([name])[name], next((one.at for one in last if grade(one.state)), None)
+    due_at = row.due_at and (newest_at or last[-1].at) + timedelta(seconds=row.fresh_s or 0)
+    journal.rows.datasets.put(row._replace(newest_at=newest_at, due_at=due_at))
+
+
+def _offer_again(rows: DispatchRows, version: VersionRow) -> None:
+    """Replay a version for the consumers that came to it while it was blocked, unless a newer one has replaced it."""
+    if rows.versions.count(1, after=version.offset, topic=version.topic, partition=version.partition):
+        return
+    entries = rows.entries.find(_LOOKED_BACK, after=version.offset - 1, topic=version.topic, key=version.partition)
+    its = (one.offset for one in entries if json.loads(one.body)["value"]["offset"] == version.offset)
+    missed = rows.uptakes.among("offset", its, outcome=Uptake.WITHDRAWN)
+    rows.uptakes.put(*(one._replace(outcome=Uptake.REPLAYED) for one in missed))
 
 
 def _entered(journal: Journal, project: str, row: VersionRow, before: VersionRow | None, by: str) -> VersionRow:
@@ -152,7 +175,7 @@ def tell_stale(journal: Journal, limit: int) -> None:
     """Alert the data sets that have turned stale, each once."""
     stale = journal.rows.datasets.due(journal.now, limit)
     for row in stale:
-        last = f"the last came at {stamp(row.newest_at)}" if row.newest_at else "it never had one"
+        last = f"the last came at {stamp(row.newest_at)}" if row.newest_at else "it has none"
         journal.alert(_staleness(row, f"has had no usable version for {duration_text(row.fresh_s or 0)}; {last}"))
     journal.rows.datasets.put(*(row._replace(due_at=None) for row in stale))
 

@@ -6,6 +6,7 @@ import json
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import timedelta
 
+from warrener.dispatch.consuming.consumption import dead_letters
 from warrener.dispatch.datasets import refreshed
 from warrener.dispatch.journal import Journal
 from warrener.dispatch.topics import name_in, place_of, source_topic, topic
@@ -149,7 +150,9 @@ def _let_consume(journal: Journal, new: ConsumerRow) -> None:
     elif old is not None:
         journal.rows.consumers.drop([new.name])
         journal.rows.gatherings.drop_all(consumer=new.name)
-        journal.rows.uptakes.drop_all(consumer=new.name, outcome="held")
+        journal.rows.uptakes.drop_all(consumer=new.name, outcome=Uptake.HELD)
+        if journal.rows.uptakes.count(1, after=0, consumer=new.name, outcome=Uptake.DEAD):
+            journal.alert(dead_letters(old, "was removed.", over=True))
 
 
 def _gathering(row: ConsumerRow) -> list[Json]:

@@ -111,6 +111,20 @@ def test_a_version_starts_once_when_it_is_first_good_enough_and_a_retracted_one_
     assert ("Version 1 of b/1 has failed range, and is blocked.", False) in mill.alerted("data-check")
 
 
+@pytest.mark.parametrize(("is_replaced", "fates"), [(False, ["taken"]), (True, ["withdrawn", "taken"])])
+def test_a_version_that_was_blocked_at_its_turn_starts_once_it_passes(
+    mill: Mill, fates: Any, *, is_replaced: bool
+) -> None:
+    triggered(mill, datasets="a", batch={"wait": "1m"})
+    announce(mill, "a/1")
+    for result in ("failed", "passed") * 2:
+        mill.client.check_dataset("a/1", {"range": result}, version=1)
+        mill.later(minutes=2)
+        if is_replaced:
+            mill.client.announce("a/1", key="once")
+    assert (taken(mill), outcomes(mill)) == (["a/1"], fates)
+
+
 def test_lineage_says_who_made_which_version_from_which(mill: Mill) -> None:
     product = {"dataset": "b/{{ output.day }}", "checks": {"filled": "output.day > 0"}}
     triggered(mill, {"a": call(produces=product, awaits={"dataset": "mask"})}, datasets="a/1")
@@ -156,6 +170,25 @@ def test_a_stale_data_set_is_alerted_once(mill: Mill) -> None:
     mill.client.announce("a/3", checks={"range": "failed"})
     announce(mill, "b", "b", "a/4", apart_s=7200)
     assert [over for _, over in mill.alerted("data-stale")] == [False, True]
+
+
+@pytest.mark.parametrize("sound", [0, 1])
+def test_versions_that_are_taken_back_keep_no_data_set_fresh(mill: Mill, sound: int) -> None:
+    mill.put_up("w", datasets={"a": {"fresh": "26h"}})
+    for day in range(2):
+        mill.client.announce(f"a/{day}")
+        if day >= sound:
+            mill.client.retract(f"a/{day}")
+        assert mill.alerted("data-stale") == []
+        mill.later(days=1)
+    assert [over for _, over in mill.alerted("data-stale")] == [False]
+
+
+def test_the_alert_of_dead_letters_ends_with_their_trigger(mill: Mill) -> None:
+    triggered(mill, datasets="a", filter="announcement.missing > 0")
+    announce(mill, "a/1")
+    mill.put_up("w")
+    assert [over for _, over in mill.alerted("dead-letter")] == [False, True]
 
 
 def test_entries_stay_for_a_paused_consumer_and_leave_after_it(mill: Mill) -> None:
