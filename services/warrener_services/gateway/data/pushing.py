@@ -32,6 +32,7 @@ from .watching import LOOK_EVERY_S, known, page_of
 KIND = "watched/1"
 _WITHIN_S, _LEASE = 20.0, timedelta(seconds=30)
 _ALERTED_AT = 5
+_LOSING = " loses events"
 _LONGEST_PAUSE_S = 30
 
 
@@ -82,9 +83,7 @@ def _lease(name: str, holder: str, journal: Journal) -> SubscriptionRow | None:
     if row.holder != holder and row.due_at is not None and journal.now < row.due_at <= journal.now + 2 * _LEASE:
         return None
     if row.offset < row.dropped:
-        journal.alert(
-            _alert(row, f"has lost its events up to {row.dropped}: nobody took them within a day", " loses events")
-        )
+        journal.alert(_alert(row, f"has lost its events up to {row.dropped}: nobody took them within a day", _LOSING))
     row = row._replace(holder=holder, due_at=journal.now + _LEASE, offset=max(row.offset, row.dropped))
     journal.rows.subscriptions.put(row)
     return row
@@ -100,8 +99,20 @@ def _note(name: str, offset: int, trouble: str, journal: Journal) -> None:
     )
     if faults == _ALERTED_AT:
         journal.alert(_alert(row, f"cannot be pushed, and its events wait for a day: {trouble}"))
-    elif not faults and row.faults >= _ALERTED_AT:
-        journal.alert(_alert(row, "is pushed again", over=True))
+    elif not faults:
+        _end_alerts(journal, row, "is pushed again")
+
+
+def unsubscribe(name: str, journal: Journal) -> None:
+    """End a subscription with its alerts; raises NotFound."""
+    row = known(journal.rows, name)
+    journal.rows.subscriptions.drop([name])
+    _end_alerts(journal, row, "was removed")
+
+
+def _end_alerts(journal: Journal, row: SubscriptionRow, says: str) -> None:
+    for episode in ("", _LOSING) if row.faults >= _ALERTED_AT else ():
+        journal.alert(_alert(row, says, episode, over=True))
 
 
 def _alert(row: SubscriptionRow, says: str, episode: str = "", *, over: bool = False) -> Alert:

@@ -23,7 +23,7 @@ from warrener.messages.topology import watch
 from warrener.messages.wire import NameText
 from warrener.transfers.requests import GuardedHttp
 from warrener.values.bounds import Serial
-from warrener_services.gateway.data import watching
+from warrener_services.gateway.data import pushing, watching
 from warrener_services.gateway.data.signatures import signature_of
 from warrener_services.gateway.gateway import HEEDED_WITHIN_S
 from warrener_services.gateway.routes.given import TheGateway, TheProject
@@ -53,8 +53,7 @@ async def subscribe(
 @router.post("/subscriptions/{name}/remove", summary="End a subscription")
 async def unsubscribe(name: NameText, project: TheProject, gateway: TheGateway) -> Affected:
     """Keep no more events for it. Its queue stays in the broker."""
-    its = topic("watch", project, name)
-    await gateway.turn(lambda journal: journal.rows.subscriptions.drop([watching.known(journal.rows, its).name]))
+    await gateway.turn(lambda journal: pushing.unsubscribe(topic("watch", project, name), journal))
     gateway.flows.changed.set()
     return Affected(number=1)
 
