@@ -283,7 +283,7 @@ channels:
         description: 1 to 32 of a-z and 0-9, new for each question
   looks:
     description: The dispatcher asks one worker for files, URLs or jobs; signed with orders.key.
-    address: look.{worker}
+    address: control.{worker}.{boot}
     messages:
       ask-looks:
         $ref: '#/components/messages/ask-looks'
@@ -291,12 +291,12 @@ channels:
       amqp:
         is: routingKey
         exchange:
-          name: warrener.control
-          type: topic
+          name: ''
+          type: default
           durable: true
         bindingVersion: 0.3.0
     x-queue:
-      name: control.{who}
+      name: control.{worker}.{boot}
       durable: false
       exclusive: true
       arguments:
@@ -304,6 +304,8 @@ channels:
     parameters:
       worker:
         description: the worker's name, 1 to 64 of a-z, 0-9 and -
+      boot:
+        description: the id of the worker's present life, as in its heartbeats
   sightings:
     description: The answer, for whoever asked.
     address: look.{worker}.{token}
@@ -325,6 +327,8 @@ channels:
       arguments:
         x-max-priority: 10
     parameters:
+      token:
+        description: 1 to 32 of a-z and 0-9, new for each question
       worker:
         description: the worker's name, 1 to 64 of a-z, 0-9 and -
   demands:
@@ -755,7 +759,7 @@ components:
           bindingVersion: 0.3.0
     ask-looks:
       name: ask-looks/1
-      summary: Looks for one life of a worker, under `look.<worker>`. Signed as orders are.
+      summary: Looks for one life of a worker, straight into its control queue. Signed as orders are.
       contentType: application/json
       payload:
         $ref: '#/components/schemas/AskLooks'
@@ -1152,7 +1156,7 @@ components:
       title: AskEnds
       type: object
     AskLooks:
-      description: Looks for one life of a worker, under `look.<worker>`. Signed as orders are.
+      description: Looks for one life of a worker, straight into its control queue. Signed as orders are.
       properties:
         to:
           default: ''

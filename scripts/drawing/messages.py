@@ -74,7 +74,7 @@ _WAYS = (
          (AskEnds,), "A worker that cleans its site asks schedulers which runs are over."),
     _Way("ends", topology.CONTROL, "ends.{token}", topology.control("{who}", "ends.{token}"), "scheduler",
          (Ends,), "Which of them are, for whoever asked; signed with orders.key."),
-    _Way("looks", topology.CONTROL, "look.{worker}", topology.control("{who}", "look.{worker}"), "scheduler",
+    _Way("looks", "", "control.{worker}.{boot}", topology.control_of_worker("{worker}", "{boot}"), "scheduler",
          (AskLooks,), "The dispatcher asks one worker for files, URLs or jobs; signed with orders.key."),
     _Way("sightings", topology.CONTROL, "look.{worker}.{token}", topology.control("{who}", "look.{worker}.{token}"),
          "worker", (Sightings,), "The answer, for whoever asked."),
@@ -121,15 +121,18 @@ def _channel(way: _Way) -> dict[str, Any]:
         "bindings": {
             "amqp": {
                 "is": "routingKey",
-                "exchange": {"name": way.exchange, "type": topology.EXCHANGES[way.exchange], "durable": True},
+                "exchange": {
+                    "name": way.exchange,
+                    "type": topology.EXCHANGES.get(way.exchange, "default"),
+                    "durable": True,
+                },
                 "bindingVersion": "0.3.0",
             }
         },
         "x-queue": _queue(way),
     }
-    if "{" in way.key:
-        parameter = way.key.partition("{")[2].partition("}")[0]
-        channel["parameters"] = {parameter: {"description": _PARAMETERS[parameter]}}
+    if named := {name: {"description": says} for name, says in _PARAMETERS.items() if f"{{{name}}}" in way.key}:
+        channel["parameters"] = named
     return channel
 
 
@@ -138,6 +141,7 @@ _PARAMETERS = {
     "token": "1 to 32 of a-z and 0-9, new for each question",
     "shard": "a number from 0: the shard that the run's id carries",
     "worker": "the worker's name, 1 to 64 of a-z, 0-9 and -",
+    "boot": "the id of the worker's present life, as in its heartbeats",
 }
 
 

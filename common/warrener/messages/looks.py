@@ -40,7 +40,7 @@ class Sighting(Part):
 
 
 class AskLooks(Body):
-    """Looks for one life of a worker, under `look.<worker>`. Signed as orders are."""
+    """Looks for one life of a worker, straight into its control queue. Signed as orders are."""
 
     kind: Literal["ask-looks/1"] = "ask-looks/1"
     boot: BootText

@@ -8,8 +8,9 @@ warrener.events   topic   runs | tasks                            → whoever bi
                           watch.<project>.<subscription>          → a queue of the same name
 warrener.control  topic   heartbeat | rollcall | wake | demand |   → every scheduler, worker, gossip, gateway and
                           member | elastic | whole | whole.<token> | elastic, each its own
-                          ends | ends.<token> | look.<worker> | look.<worker>.<token>
+                          ends | ends.<token> | look.<worker>.<token>
 warrener.parked   fanout                                          → parked
+(default)         direct  control.<worker>.<boot>                 → that queue alone: looks
 """
 
 from __future__ import annotations
@@ -74,6 +75,11 @@ def answers(worker: str) -> Queue:
 def control(who: str, *topics: str) -> Queue:
     """Return a program's own queue for these control topics; it goes away with the program."""
     return Queue(f"control.{who}", [(CONTROL, topic) for topic in topics], exclusive=True)
+
+
+def control_of_worker(worker: str, boot: str) -> Queue:
+    """Return the control queue of one life of a worker. Only earlier schedulers send looks by a topic."""
+    return control(f"{worker}.{boot}", "rollcall", "whole", f"look.{worker}")
 
 
 def events(who: str, *topics: str) -> Queue:

@@ -151,8 +151,7 @@ class WorkerService:
             parts.create_task(self._printer.send())
             parts.create_task(self._restraint.watch())
             parts.create_task(self._listen([topology.answers(who.name)], self._on_answers))
-            control = topology.control(f"{who.name}.{who.boot}", "rollcall", "whole", f"look.{who.name}")
-            parts.create_task(self._listen([control], self._control.heed))
+            parts.create_task(self._listen([topology.control_of_worker(who.name, who.boot)], self._control.heed))
             parts.create_task(self._announce())
             parts.create_task(_unending(lambda: self._intake.run(self._attempts, self.up.set)))
 

@@ -13,15 +13,17 @@ from warrener.dispatch.conditions.findings import WantedLook
 from warrener.dispatch.dispatcher import Dispatcher
 from warrener.errors import BrokerUnavailable, InvalidMessage, StoreUnavailable
 from warrener.ids import new_token
+from warrener.kinds import MAX_OUTPUT_BYTES
 from warrener.lanes import Lane
 from warrener.messages.hints import Wake
 from warrener.messages.looks import LOOK_WITHIN_S, MOST_LOOKS, AskLooks, Sighting, Sightings
-from warrener.messages.topology import CONTROL
+from warrener.messages.topology import CONTROL, control_of_worker
 from warrener.messages.wire import decode, encode
 from warrener.runs import site_name
 from warrener.runtime.questions import first_answer
 from warrener.runtime.restarts import lasting
 from warrener.store import Store
+from warrener.values.json_text import in_letters
 from warrener.values.problems import not_json
 from warrener_services.scheduler.book.fleet.workers import KnownWorker
 from warrener_services.scheduler.engine import Engine
@@ -116,11 +118,18 @@ class Dispatching:
                 lambda one: decode(one.kind, one.body, Sightings),
                 within_s=LOOK_WITHIN_S + 5,
                 signer=terms.keys.signer,
+                only_to=control_of_worker(worker.name, worker.boot).name,
             )
             seen = zip(wanted.items(), answer.sightings, strict=False)
-            self._seen |= {name: (one, its) for (name, one), its in seen if not any(not_json(its.output))}
+            self._seen |= {name: (one, its) for (name, one), its in seen if _can_be_kept(its)}
         except (TimeoutError, BrokerUnavailable, InvalidMessage):
             pass  # their waits ask again
         finally:
             self._asked.remove(wanted)
             self.called.set()
+
+
+def _can_be_kept(sighting: Sighting) -> bool:
+    """Tell whether the output of a sighting is within the bounds that honest workers keep."""
+    size_bytes = len(in_letters(sighting.output).encode(errors="replace"))
+    return size_bytes <= MAX_OUTPUT_BYTES and not any(not_json(sighting.output))
