@@ -26,13 +26,12 @@ from warrener.dispatch.topics import (
     source_topic,
 )
 from warrener.errors import Forged, NotFound, Overloaded, Refused, Unavailable
-from warrener.messages.keys import same_token
 from warrener.messages.topology import ingest
 from warrener.runtime.listening import listen
 from warrener_services.gateway.gateway import Gateway
 
 from .consumers import known
-from .signatures import HEADERS, signature_of
+from .signatures import HEADERS, webhook_key
 
 log = structlog.get_logger(__name__)
 
@@ -41,7 +40,10 @@ _MOST_WAITING = 16
 _MOST_HEADERS, _LONGEST_HEADER = 30, 200
 _PRIVATE = ("auth", "cookie", "token", "secret", "signature", "key")
 _BURST_S, _AGAIN_S = 1.0, 0.2
-_FORGED = "there is no such source with a secret, or the signature does not fit: send X-Warrener-Signature: sha256=HMAC"
+_FORGED = (
+    "there is no such source with a secret, or the signature does not fit: send X-Warrener-Signature: sha256=HMAC;"
+    " for a secret whsec_…, send Webhook-Id, Webhook-Signature and the present Webhook-Timestamp"
+)
 
 
 class RawEvent(NamedTuple):
@@ -81,7 +83,7 @@ def _append(name: str, events: Sequence[RawEvent], backlog: int, journal: Journa
     if first - after >= backlog and journal.rows.entries.count(backlog, after=after, topic=name) >= backlog:
         says = f"{name_in(name)} is {backlog:,} events behind, its backlog; nothing was stored. See `warrener sources`"
         raise Overloaded(says, retry_after_s=_AGAIN_S)
-    keys = [short_digest(f"{name} {one.id}") if one.id else "" for one in events]
+    keys = [_key_of(name, one.id) if one.id else "" for one in events]
     there, offsets = (
         {one.key: one.offset for one in journal.rows.entries.among("key", filter(None, keys))},
         [],
@@ -93,6 +95,10 @@ def _append(name: str, events: Sequence[RawEvent], backlog: int, journal: Journa
     return StoredEvents(offsets=offsets, new=journal.offset - first)
 
 
+def _key_of(topic: str, event_id: str) -> str:
+    return short_digest(f"{topic} {event_id}")
+
+
 def _public(headers: Mapping[str, str]) -> dict[str, str]:
     public = (one for one in headers.items() if not any(word in one[0].lower() for word in _PRIVATE))
     return {
@@ -101,19 +107,27 @@ def _public(headers: Mapping[str, str]) -> dict[str, str]:
 
 
 async def take_hook(gateway: Gateway, source: str, body: bytes, headers: Mapping[str, str]) -> StoredEvents:
-    """Store a signed event; raises Forged. The same body counts once, so nobody gains by sending a copy."""
-    given = next(filter(None, map(headers.get, HEADERS)), "")
-    row = await gateway.read(lambda tx: tx.dispatch.consumers.one(source_topic(source))) if given else None
+    """Store a signed event; raises Forged. Anybody may send a copy, so a copy takes neither the lock nor the rate."""
+    event_id = await _proved_id(gateway, source, body, headers)
+    key = _key_of(source_topic(source), event_id)
+    if stored := await gateway.read(lambda tx: tx.dispatch.entries.among("key", [key])):
+        return StoredEvents(offsets=[stored[0].offset], new=0)
+    return await store(gateway, source, [RawEvent(body, event_id, headers)])
+
+
+async def _proved_id(gateway: Gateway, source: str, body: bytes, headers: Mapping[str, str]) -> str:
+    is_signed = any(map(headers.get, HEADERS))
+    row = await gateway.read(lambda tx: tx.dispatch.consumers.one(source_topic(source))) if is_signed else None
     if row is None or (secret := json.loads(row.rule).get("secret")) is None:
         raise Forged(_FORGED)
     try:
-        signature = await signature_of(gateway, secret, body)
+        key = await webhook_key(gateway, secret)
     except Refused as error:
         log.warning("a webhook cannot be checked", source=source, reason=str(error))
         raise Unavailable("the gateway cannot check signatures now; its log says why") from None
-    if not same_token(signature, given):
+    if (event_id := key.proved_id(body, headers, gateway.clock.now())) is None:
         raise Forged(_FORGED)
-    return await store(gateway, source, [RawEvent(body, signature, headers)])
+    return event_id
 
 
 async def listen_to(gateway: Gateway, source: str) -> None:

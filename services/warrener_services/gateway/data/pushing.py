@@ -26,7 +26,7 @@ from warrener.store.dispatch import (
 from warrener.transfers.requests import GuardedHttp
 from warrener_services.gateway.gateway import Gateway
 
-from .signatures import HEADER, signature_of
+from .signatures import webhook_key
 from .watching import LOOK_EVERY_S, known, page_of
 
 KIND = "watched/1"
@@ -73,7 +73,8 @@ async def _send(gateway: Gateway, http: GuardedHttp, row: SubscriptionRow, body:
         await gateway.broker.declare([queue])
         await gateway.broker.publish(Message(EVENTS, queue.name, KIND, body, new_token(gateway.rng)))
         return
-    headers = {"Content-Type": "application/json", HEADER: await signature_of(gateway, rule["secret"], body)}
+    key = await webhook_key(gateway, rule["secret"])
+    headers = {"Content-Type": "application/json", **key.headers(body, gateway.clock.now())}
     if not (answer := await http.request("POST", rule["webhook"], body=body, headers=headers)).is_success:
         raise Refused(f"its webhook has answered HTTP {answer.status}")
 

@@ -36,7 +36,7 @@ from warrener.values.problems import Problem, sentences
 from warrener.workflows.data.consumers import MOST_SOURCES, checked_sources
 from warrener_services.gateway.data import callbacks, ingesting
 from warrener_services.gateway.data import consumers as kept
-from warrener_services.gateway.data.signatures import signature_of
+from warrener_services.gateway.data.signatures import webhook_key
 from warrener_services.gateway.routes.given import TheGateway, TheProject
 
 router = APIRouter(tags=["events"])
@@ -47,7 +47,7 @@ _DECLARED_WITHIN_S = 5.0
 
 @open_router.post("/hooks/{source}", status_code=202, summary="Take a webhook", openapi_extra={"security": []})
 async def hook(source: NameText, request: Request, gateway: TheGateway) -> StoredEvents:
-    """Store the body as an event. `X-Warrener-Signature: sha256=…` is its HMAC by the secret of the source."""
+    """Store the body as an event. `Webhook-Signature` or `X-Warrener-Signature` proves the secret of the source."""
     return await ingesting.take_hook(gateway, source, await request.body(), request.headers)
 
 
@@ -98,7 +98,7 @@ async def apply_sources(asked: SourcesAsked, gateway: TheGateway) -> SourcesAppl
     rules = await asyncio.to_thread(checked_sources, asked.file)
     for name in (name for name, rule in rules.items() if "secret" in rule):
         try:
-            await signature_of(gateway, rules[name]["secret"], b"")
+            await webhook_key(gateway, rules[name]["secret"])
         except Refused as error:
             problems.append(Problem(("sources", name, "secret"), str(error)))
     if problems:

@@ -24,7 +24,7 @@ from warrener.messages.wire import NameText
 from warrener.transfers.requests import GuardedHttp
 from warrener.values.bounds import Serial
 from warrener_services.gateway.data import pushing, watching
-from warrener_services.gateway.data.signatures import signature_of
+from warrener_services.gateway.data.signatures import webhook_key
 from warrener_services.gateway.gateway import HEEDED_WITHIN_S
 from warrener_services.gateway.routes.given import TheGateway, TheProject
 
@@ -37,7 +37,7 @@ async def subscribe(
 ) -> SubscriptionView:
     """Answer once schedulers heed it: every event after the answer is kept."""
     if asked.webhook and asked.secret:
-        await signature_of(gateway, asked.secret, b"")
+        await webhook_key(gateway, asked.secret)
         try:
             await GuardedHttp(gateway.hosts).check(asked.webhook)
         except TaskFailed as error:

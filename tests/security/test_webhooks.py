@@ -1,0 +1,46 @@
+"""Copies of a webhook gain nothing, and cost its source nothing."""
+
+from __future__ import annotations
+
+from base64 import b64decode
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+from gateways import raw_client, running, settings_at
+from warrener_services.gateway.data.signatures import BodyKey, TimedKey
+
+SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
+KEY = b64decode(SECRET.removeprefix("whsec_"))
+
+
+def test_the_example_of_standard_webhooks_holds_for_five_minutes() -> None:
+    headers = {
+        "webhook-id": "msg_p5jXN8AQM9LWM0D4loKWxJek",
+        "webhook-timestamp": "1614265330",
+        "webhook-signature": "v1,older v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=",
+    }
+    moments = (datetime.fromtimestamp(1614265330 + late_s, UTC) for late_s in (-301, 300, 301))
+    found = [TimedKey(KEY).proved_id(b'{"test": 2432232314}', headers, now) for now in moments]
+    assert found == [None, headers["webhook-id"], None]
+
+
+async def test_copies_take_no_rate_and_a_timed_secret_takes_no_other_signature(tmp_path: Path) -> None:
+    (tmp_path / "s").touch(0o600)
+    (tmp_path / "s").write_text(SECRET)
+    settings = settings_at(tmp_path, secrets=tmp_path)
+    async with running(settings) as client, raw_client(settings) as sender:
+        await client.apply_sources({"sources": {"s": {"secret": "secret://s", "rate": 1, "map": {"signal": "x"}}}})
+        now, timed = datetime.now(UTC), TimedKey(KEY)
+        for event, headers, status in [
+            *[(1, timed.headers(b"1", now), 202)] * 5,
+            (2, timed.headers(b"1", now), 401),
+            (2, timed.headers(b"2", now - timedelta(minutes=6)), 401),
+            (2, {**timed.headers(b"2", now), "webhook-id": "other"}, 401),
+            (2, {**timed.headers(b"2", now), "webhook-timestamp": "9" * 5_000}, 401),
+            (2, BodyKey(KEY).headers(b"2", now), 401),
+            (2, BodyKey(SECRET.encode()).headers(b"2", now), 401),
+            (2, timed.headers(b"2", now), 202),
+        ]:
+            answer = await sender.post("/hooks/s", json=event, headers=headers)
+            assert answer.status_code == status
+        assert answer.json()["offsets"] == [2]
