@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from contextlib import suppress
 from functools import partial
 
 from warrener.client.views.data import (
@@ -33,13 +34,16 @@ DEFER_TOKEN = re.compile(r"([0-9a-z]{16})\.([0-9]{1,9})\.[0-9a-f]{32}")
 
 
 def checked_json(value: Json, what: str) -> Json:
-    """Return a value that can be the output of a task; raises Refused."""
-    if problems := sentences(not_json(value, (what,))):
-        raise InvalidWorkflow(problems)
-    if (size := len(in_letters(value).encode())) > MAX_OUTPUT_BYTES:
+    """Return a value that can be the output of a task; raises Refused. Its size is the cheaper check."""
+    size = 0
+    with suppress(RecursionError):  # its depth is refused below
+        size = len(in_letters(value).encode(errors="replace"))
+    if size > MAX_OUTPUT_BYTES:
         raise Refused(
             f"{what}: it has {size:,} bytes, and {MAX_OUTPUT_BYTES:,} are kept; send the address of larger data"
         )
+    if problems := sentences(not_json(value, (what,))):
+        raise InvalidWorkflow(problems)
     return value
 
 

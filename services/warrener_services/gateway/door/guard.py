@@ -1,7 +1,8 @@
 """The guard before every route: the token, the room that there is, the limit of a body, headers that browsers heed.
 
 The guard denies by default. Exactly `GET /health` and the open routes are exempt, which check a proof of their own. A
-prefix or an ending would exempt other routes too. Bodies of strangers have a room of their own.
+prefix or an ending would exempt other routes too. Bodies of strangers have a room of their own, which they enter only
+when they are whole. Until then they are bounded by their size, and by the number of connections without a token.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from typing import Any
 from starlette.routing import BaseRoute, Match
 
 from warrener.errors import Overloaded
+from warrener.workflows.data.consumers import MOST_EVENT_BYTES
 
 from .refusals import Refusals
 from .room import Room
@@ -73,7 +75,7 @@ class Guard:
         self._app, self._tokens, self._refusals = app, tokens, refusals
         self._room = room or Room()
         self._open_routes = open_routes
-        self._porch = Room(requests=_MOST_STRANGERS, size_bytes=_MOST_STRANGERS * MAX_BODY_BYTES)
+        self._porch = Room(requests=_MOST_STRANGERS, size_bytes=_MOST_STRANGERS * MOST_EVENT_BYTES)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
@@ -86,9 +88,8 @@ class Guard:
             return
         try:
             with ExitStack() as held:
-                body = await self._body(
-                    scope, receive, held, self._room if is_known or not _size(scope) else self._porch
-                )
+                read = self._body if is_known or not _size(scope) else self._body_of_stranger
+                body = await read(scope, receive, held)
                 await self._app(scope, _replay(body, receive), answer)
         except _Refusal as refusal:
             self._refusals.tell(refusal.sort, _client(scope))
@@ -103,49 +104,50 @@ class Guard:
             return True
         return any(route.matches(scope)[0] is Match.FULL for route in self._open_routes)
 
-    async def _body(self, scope: Scope, receive: Receive, held: ExitStack, room: Room) -> bytes:
+    async def _body(self, scope: Scope, receive: Receive, held: ExitStack) -> bytes:
         """Read a whole body, chunked or not, while there is room for it."""
-        size_bytes, submission = _size(scope), _is_submission(scope)
-        if size_bytes > _most(scope):
-            raise _too_large(scope)
-        held.enter_context(room.held_for(submission=submission, size_bytes=min(size_bytes, MAX_BODY_BYTES)))
-        if not size_bytes:
-            return b""
+        size_bytes, submission, most = _size(scope), _is_submission(scope), _most(scope)
+        if size_bytes > most:
+            raise _too_large(scope, most)
+        held.enter_context(self._room.held_for(submission=submission, size_bytes=min(size_bytes, MAX_BODY_BYTES)))
+        return await self._read(scope, receive, held, most) if size_bytes else b""
+
+    async def _body_of_stranger(self, scope: Scope, receive: Receive, held: ExitStack) -> bytes:
+        body = await self._read(scope, receive, held, MOST_EVENT_BYTES)
+        held.enter_context(self._porch.held_for(submission=False, size_bytes=len(body)))
+        return body
+
+    async def _read(self, scope: Scope, receive: Receive, held: ExitStack, most: int) -> bytes:
         if not _is_json(scope):
             raise _Refusal(415, "a body that is not sent as JSON", _NO_JSON)
-        event = await _next(receive)
-        first: bytes = event.get("body", b"")
-        return await self._rest(first, scope, receive, held) if event.get("more_body", False) else first
-
-    async def _rest(self, first: bytes, scope: Scope, receive: Receive, held: ExitStack) -> bytes:
-        body, most, large = bytearray(first), _most(scope), False
-        clock = asyncio.get_running_loop().time
+        body, large, clock = bytearray(), False, asyncio.get_running_loop().time
         begun_s, more = clock(), True
         while more:
-            if len(body) > most:
-                raise _too_large(scope)
             if len(body) > MAX_BODY_BYTES and not large:
                 large = True
                 held.enter_context(self._room.held_for_a_large_one())
             event = await _next(receive, begun_s + len(body) / BODY_BYTES_PER_S - clock())
             body += event.get("body", b"")
             more = event.get("more_body", False)
-        if len(body) > most:
-            raise _too_large(scope)
+            if len(body) > most:
+                raise _too_large(scope, most)
         return bytes(body)
 
 
-async def _next(receive: Receive, earned_s: float = 0.0) -> Event:
-    """Return the next part of a body; raises _Refusal if it is late."""
+async def _next(receive: Receive, earned_s: float) -> Event:
+    """Return the next part of a body; raises _Refusal if it is late, or never comes."""
     try:
         async with asyncio.timeout(BODY_PATIENCE_S + earned_s):
-            return await receive()
+            event = await receive()
     except TimeoutError:
         raise _Refusal(
             _TOO_SLOW,
             "a body that did not arrive in time",
             f"the body did not arrive within {BODY_PATIENCE_S:g} s; nothing was done",
         ) from None
+    if event["type"] == "http.disconnect":
+        raise _Refusal(400, "a body that was broken off", "the body was broken off; nothing was done")
+    return event
 
 
 def _client(scope: Scope) -> str:
@@ -161,11 +163,11 @@ def _most(scope: Scope) -> int:
     return MAX_SUBMISSION_BYTES if _is_submission(scope) else MAX_BODY_BYTES
 
 
-def _too_large(scope: Scope) -> _Refusal:
+def _too_large(scope: Scope, most: int) -> _Refusal:
     what, advice = "body", "submit in smaller batches, and stage data instead of sending it along"
     if scope["path"].endswith(_WITH_DEFINITION):
         what, advice = "definition for a run that goes on", _NEW_RUN
-    return _Refusal(413, "a body that is too large", f"the {what} is larger than {_most(scope) // 1024} KiB; {advice}")
+    return _Refusal(413, "a body that is too large", f"the {what} is larger than {most // 1024} KiB; {advice}")
 
 
 def _size(scope: Scope) -> int:
