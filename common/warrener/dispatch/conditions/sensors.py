@@ -12,12 +12,14 @@ from warrener.dispatch.conditions.findings import Fields, Inquiry, WaitFinding, 
 from warrener.dispatch.topics import short_digest
 from warrener.kinds import Kind
 from warrener.messages.looks import LookAt, Sighting
+from warrener.rules.data.circuits import LONGEST, Circuit
 from warrener.store.dispatch import WaitRow, WakeReason
 from warrener.values.zones import SECOND, stamp
 
 LOOK = "look"
 """The topic of sightings."""
 _ASK_AGAIN = timedelta(seconds=10)
+_OWN_FAULTS = 2
 
 
 def sight(
@@ -34,19 +36,31 @@ def sight(
     if seen is not None and seen_at != last and seen_at >= min(wait.at, now):
         state = "cannot be asked" if seen.state == "down" else seen.state
         says = f"{state} at {stamp(seen_at)}{': ' * bool(seen.says)}{seen.says}"
-        progress = {**progress, "seen_at": seen_at.isoformat(), "says": says}
+        faults = progress.get("faults", 0) + 1 if seen.state == "down" else 0
+        progress = {**progress, "seen_at": seen_at.isoformat(), "says": says, "faults": faults}
         return seen, goes_on._replace(says=says, progress=progress, again_at=seen_at + every)
     if last is not None and last <= now < last + every:
         return None, goes_on._replace(again_at=last + every)
     circuit = (
         inquiry.once(wanted.circuit, partial(journal.rows.circuits.one, wanted.circuit)) if wanted.circuit else None
     )
-    if circuit is not None and circuit.opened_at is not None:
+    if circuit is not None and _is_held(circuit, progress, now):
         if not grant_probe(journal, circuit, None):
             return None, goes_on._replace(says=circuit.blockage(), again_at=circuit.try_at)
         del inquiry.answers[wanted.circuit]
     inquiry.lookout.wanted[name] = wanted
     return None, goes_on._replace(again_at=now + min(every, _ASK_AGAIN))
+
+
+def _is_held(circuit: Circuit, progress: Fields, now: datetime) -> bool:
+    """Tell whether a look has to wait for a circuit.
+
+    One broken URL or job can open a circuit, and can take all of its probes. So the circuit holds only waits whose own
+    looks have failed lately, unless a person has opened it.
+    """
+    if circuit.try_at is None:
+        return circuit.opened_at is not None
+    return progress.get("faults", 0) >= _OWN_FAULTS and now - datetime.fromisoformat(progress["seen_at"]) < LONGEST
 
 
 def look_at_place(inquiry: Inquiry, wait: WaitRow, asked: Fields, progress: Fields) -> WaitFinding:
