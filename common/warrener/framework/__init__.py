@@ -113,7 +113,7 @@ class Adapter(ABC):
 
     @classmethod
     def filter(cls, event: Json, headers: Mapping[str, str]) -> bool:  # noqa: ARG003 - for subclasses
-        """Tell whether an event of a source matters. The dispatcher calls it under its lock: no I/O."""
+        """Tell whether an event of a source matters. The dispatcher calls it under its lock: quick, and no I/O."""
         return event.get("state") in ("succeeded", "failed") or "announce" in event
 
     @classmethod

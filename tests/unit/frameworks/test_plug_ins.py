@@ -7,17 +7,21 @@ import re
 import sys
 import tomllib
 from collections.abc import Iterator
+from itertools import count
 from pathlib import Path
+from threading import Event
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from adapters import Served, example
 from mill import Mill
-from rig import Hand, call
+from rig import Hand, at_once, call
 from warrener import Workflow
 from warrener.errors import InvalidWorkflow
-from warrener.framework.registry import installed
+from warrener.framework import overruns
+from warrener.framework.registry import adapter_of, installed
 from warrener.workflows.definition import Definition
 
 SPOOL = {"framework": {"name": "spool"}}
@@ -136,3 +140,30 @@ def test_notifications_end_jobs_and_announce_data_or_are_dead_without_any_effect
         (uptake,) = mill.client.uptakes("source", "s", limit=1)
         assert (uptake.outcome, uptake.detail[: len(says)]) == (outcome, says)
     assert (mill.task(run).output, mill.client.dataset("spectra/7").versions) == ('"x.csv"', 1)
+
+
+@pytest.mark.parametrize("part", ["filter", "notifications"])
+def test_an_adapter_that_hangs_is_left_behind_once(part: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    mill, free = Mill(), Event()
+    monkeypatch.setattr(overruns, "WITHIN_S", 0.3)
+    monkeypatch.setattr(overruns, "REST_S", 0)
+    monkeypatch.setattr(overruns, "_resting", {})
+    monkeypatch.setattr(adapter_of("spool"), part, hanging := Mock(side_effect=lambda *_: free.wait(20) and []))
+    mill.client.apply_sources({"sources": {"s": {"map": {"framework": "spool"}}}})
+    mill.client.ingest("s", ['{"type": "measured"}'] * 3)
+    mill.later()
+    assert ([one.outcome for one in mill.client.uptakes("source", "s")], hanging.call_count) == (["dead"] * 3, 1)
+    free.set()
+    overruns._resting["spool"][0].join()
+    mill.client.steer_consumer("source", "s", "replay")
+    mill.later()
+    assert mill.client.uptakes("source", "s", outcome="dead") == []
+
+
+def test_the_time_in_an_adapter_ends_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    mill = Mill()
+    monkeypatch.setattr(overruns, "monotonic", count(0, 0.2).__next__)
+    mill.client.apply_sources({"sources": {"s": {"map": {"framework": "spool"}}}})
+    mill.client.ingest("s", ['{"type": "warm"}'] * 3)
+    at_once(mill.dispatcher.step())
+    assert len(mill.client.uptakes("source", "s")) == 1

@@ -1,14 +1,16 @@
-"""An entry as one consumer sees it. Pure."""
+"""An entry as one consumer sees it. Pure, but for the filters of adapters."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from functools import partial
 from typing import NamedTuple
 
 from pydantic_core import from_json
 
 from warrener.errors import Cause, TaskFailed
+from warrener.framework.overruns import in_time
 from warrener.framework.registry import adapter_of, blaming
 from warrener.rules.data.partitions import fits, grade
 from warrener.store.dispatch import EntryRow, Uptake
@@ -67,7 +69,8 @@ def read_entry(rule: Mapping[str, Json], entry: EntryRow, work: Effort) -> ReadE
                 return found._replace(outcome=Uptake.FILTERED)
         if framework := rule.get("map", {}).get("framework"):
             with blaming(f"the filter of {framework}"):
-                if not adapter_of(framework).filter(names["event"], names["headers"]):
+                matters = partial(adapter_of(framework).filter, names["event"], names["headers"])
+                if not in_time(framework, matters, work.count):
                     return found._replace(outcome=Uptake.FILTERED)
         groups = (_key(rule[name], names, budget, f"{name}.key") for name in ("batch", "debounce") if name in rule)
         key = _key(rule, names, budget, "key") or found.key

@@ -15,7 +15,8 @@ from warrener.dispatch.journal import Journal
 from warrener.dispatch.subscriptions import MOST_SUBSCRIPTIONS
 from warrener.dispatch.topics import name_in, topic
 from warrener.errors import Cause, InvalidWorkflow, TaskFailed
-from warrener.framework import DataAnnounced, JobEnded
+from warrener.framework import Adapter, DataAnnounced, JobEnded
+from warrener.framework.overruns import in_time
 from warrener.framework.registry import adapter_of, blaming
 from warrener.ids import RunId, new_token
 from warrener.messages.submissions import RunRequest
@@ -113,7 +114,11 @@ class ConsumerEffects:
     def _notify(self, framework: str, events: Sequence[Json]) -> None:
         """End the jobs, and announce the data, of which an adapter reads in events."""
         journal, jobs = self._journal, topic("jobs", self._consumer.project, framework)
-        found = [one for event in events for one in _notifications(framework, event)]
+        with blaming(f"the notifications of {framework}"), journal.effort() as work:
+            adapter = adapter_of(framework)
+            found = in_time(
+                framework, lambda: [one for its in events for one in _notifications(adapter, its)], work.count
+            )
         journal.work += _A_NOTIFICATION * len(found)
         for one in found:
             if isinstance(one, JobEnded):
@@ -175,11 +180,10 @@ class ConsumerEffects:
         return None if row is None or text is None else (row.deployed.owner, Definition.accepted(text))
 
 
-def _notifications(framework: str, event: Json) -> list[JobEnded | DataAnnounced]:
-    with blaming(f"the notifications of {framework}"):
-        found = [*islice(adapter_of(framework).notifications(event), _MOST_NOTIFICATIONS + 1)]
-        if len(found) > _MOST_NOTIFICATIONS or not all(isinstance(one, (JobEnded, DataAnnounced)) for one in found):
-            raise ValueError(f"expected at most {_MOST_NOTIFICATIONS:,}, each a JobEnded or a DataAnnounced")
+def _notifications(adapter: type[Adapter], event: Json) -> list[JobEnded | DataAnnounced]:
+    found = [*islice(adapter.notifications(event), _MOST_NOTIFICATIONS + 1)]
+    if len(found) > _MOST_NOTIFICATIONS or not all(isinstance(one, (JobEnded, DataAnnounced)) for one in found):
+        raise ValueError(f"expected at most {_MOST_NOTIFICATIONS:,}, each a JobEnded or a DataAnnounced")
     return found
 
 

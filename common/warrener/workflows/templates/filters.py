@@ -57,6 +57,10 @@ class Effort:
                 f"the templates of a run may look through {MAX_SOUGHT:,} characters; look at less, or less often"
             )
 
+    def count(self, cost: int) -> None:
+        """Count the cost of work that has a bound of its own."""
+        self.done += cost
+
     def look(self, *values: Json) -> None:
         """Use up the cost of looking at some whole values."""
         left = list(values)
