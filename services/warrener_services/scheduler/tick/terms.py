@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from datetime import timedelta
-from random import Random
+from random import Random, SystemRandom
 from typing import cast
 
 from warrener.messages.keys import Keys
@@ -36,7 +36,9 @@ class Terms:
 
     def unsigned(self) -> Terms:
         """Return the terms for another process, which thinks and signs nothing."""
-        return replace(self, keys=cast("Keys", None), rng=Random(self.rng.getrandbits(64)))  # noqa: S311 - it makes no secret
+        is_seeded = not isinstance(self.rng, SystemRandom)
+        rng = Random(self.rng.getrandbits(64)) if is_seeded else _TravellingRandom()  # noqa: S311 - a simulation's
+        return replace(self, keys=cast("Keys", None), rng=rng)
 
     def next_attempt(self, row: TaskRow) -> int:
         """Number the next attempt of a task: beyond all attempts that may have followed the backup of the task."""
@@ -51,3 +53,10 @@ class Terms:
 
 LEASE_MARGIN = timedelta(seconds=5)
 """How much longer than a lease the owner waits. The holder has stopped by itself this long before."""
+
+
+class _TravellingRandom(SystemRandom):
+    """The system's chance, fit to be pickled. The other process makes the tokens of tasks with `defer`."""
+
+    def __reduce__(self) -> tuple[type[SystemRandom], tuple[()]]:
+        return SystemRandom, ()
