@@ -132,7 +132,7 @@ def test_a_late_answer_is_kept_and_does_not_end_the_next_try(mill: Mill) -> None
 
 @pytest.mark.parametrize("state", ["cancelled", "failed"])
 def test_the_job_of_a_framework_is_killed_until_it_is_seen_gone(mill: Mill, state: str) -> None:
-    run, _ = deferring(mill)
+    run = mill.begin({"a": {"framework": {"name": "demo"}, "timeout": "1h"}})
     mill.end(output={"deferred": True, "id": "j7", "job": {}})
     assert mill.see("running")[0].what == "job"
     mill.wish(run, "cancel") if state == "cancelled" else mill.later(hours=1)
@@ -141,6 +141,13 @@ def test_the_job_of_a_framework_is_killed_until_it_is_seen_gone(mill: Mill, stat
         assert [(one.what, one.at) for one in mill.see(seen)] == [("end", "j7")]
         mill.later(seconds=2)
     assert mill.run(run).state == state
+
+
+def test_a_call_cannot_outlast_a_cancel_as_the_job_of_a_framework(mill: Mill) -> None:
+    run, _ = deferring(mill)
+    mill.end(output={"deferred": True, "id": "j7", "job": {}})
+    mill.wish(run, "cancel")
+    assert (mill.run(run).state, mill.see("running")) == ("cancelled", [])
 
 
 def test_an_open_circuit_lets_one_probe_through_and_costs_no_retry(mill: Mill) -> None:

@@ -17,6 +17,7 @@ from warrener.states import Move, State
 from warrener.store.dispatch import About
 from warrener.store.tasks import TaskRow
 from warrener.values.json_text import Json
+from warrener.workflows.data.frameworks import TOKEN_ARGUMENT
 from warrener_services.scheduler.tick.tick import Tick
 
 from .products import succeed
@@ -49,7 +50,8 @@ def ends_errand(tick: Tick, row: TaskRow, report: Report) -> bool:
 def defers(tick: Tick, row: TaskRow, output: Json) -> bool:
     """Defer a task whose program says `{"deferred": true}`; return whether it does.
 
-    The launch of a framework adds the `id` of its job, and the `job` that looks need.
+    The launch of a framework adds the `id` of its job, and the `job` that looks need. In the output of any other
+    task these words mean nothing: no worker would answer its looks.
     """
     if not isinstance(output, dict) or output.get("deferred") is not True:
         return False
@@ -61,6 +63,7 @@ def defers(tick: Tick, row: TaskRow, output: Json) -> bool:
     job, is_cancelled = output.get("id"), row.state is State.CANCELLING
     if (
         row.kind == Kind.CALL
+        and TOKEN_ARGUMENT in packed["template"].get("args", ())
         and "job" in output
         and isinstance(job, str)
         and job.isprintable()
