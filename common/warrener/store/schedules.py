@@ -195,8 +195,8 @@ class Schedules(Protocol):
 class Fires(Protocol):
     """The ledger."""
 
-    def waiting(self, schedule: str, limit: int) -> Sequence[FireRow]:
-        """Return the first fires that wait."""
+    def waiting(self, schedule: str, limit: int, *, newest_first: bool = False) -> Sequence[FireRow]:
+        """Return the oldest fires that wait, or the newest."""
         ...
 
     def history(self, schedule: str, before: datetime, limit: int) -> Sequence[FireRow]:

@@ -304,6 +304,8 @@ _SCHEDULE: Schema = {
         "description": "The fate of a fire while an earlier run goes on, or how many runs go on at once.",
         "anyOf": [{"enum": ["queue", "skip", "replace_waiting", "cancel_running", "allow"]}, {"type": "integer"}],
     },
+    "order": _text("Which waiting fire starts next.", enum=["oldest_first", "newest_first"]),
+    "max_waiting": {"type": "integer", "description": "While so many fires wait, the next ones are made later."},
     "label": _text("Schedules with one label are paused and resumed as one."),
     "jitter": _duration("The longest delay by which its fires are spread."),
     "params": {"type": "object", "description": "The parameters of its runs; templates know logical, previous, next."},

@@ -42,6 +42,8 @@ DAILY = {"cron": "@daily"}
         ({**DAILY, "anchor": "2026-01-01"}, "schedule.anchor: has no effect without `every`"),
         ({"every": "1h", "except": "holidays", "shift": "next"}, "only the fires of a cron line"),
         ({**DAILY, "misfire": "skip", "catch_up": "1d"}, "catches nothing up"),
+        ({**DAILY, "max_waiting": 3}, "write `misfire: all`"),
+        ({**DAILY, "order": "newest_first", "overlap": "skip"}, "schedule.order: `overlap: skip` keeps no queue"),
         ({**DAILY, "overlapp": "skip"}, "did you mean 'overlap'?"),
         (DAILY, "the parameter day is required"),
         ({**DAILY, "params": {"dai": "x"}}, "did you mean 'day'?"),

@@ -15,6 +15,7 @@ from warrener.values.zones import stamp
 
 Misfire = Literal["skip", "latest", "all"]
 Overlap = Literal["queue", "skip", "replace_waiting", "cancel_running", "allow"]
+FireOrder = Literal["oldest_first", "newest_first"]
 
 MOST_WAITING = 1_000
 """The most fires of one schedule that wait for their turn."""
@@ -30,6 +31,8 @@ class Schedule:
     late: timedelta
     catch_up: timedelta | None
     overlap: Overlap | int
+    order: FireOrder
+    max_waiting: int | None
     jitter: timedelta
     params: Mapping[str, Json]
     warnings: tuple[str, ...]
@@ -37,6 +40,10 @@ class Schedule:
     def has_room(self, going: int) -> bool:
         """Tell whether a run may start while so many go on."""
         return self.overlap == "allow" or going < (self.overlap if isinstance(self.overlap, int) else 1)
+
+    def holds_back(self, waiting: int) -> bool:
+        """Tell whether the next fire is made only later, because so many wait."""
+        return self.max_waiting is not None and waiting >= self.max_waiting
 
     def due_at(self, name: str, logical: datetime) -> datetime:
         """Return when a fire is due: before the next logical time, and the same whoever asks, and whenever."""

@@ -10,14 +10,14 @@ from pydantic import AfterValidator, BeforeValidator, Field
 from warrener.messages.wire import NameText
 from warrener.rules.retries import Duration, PositiveDuration
 from warrener.rules.time.cron import DayFields
-from warrener.rules.time.schedule import Misfire, Overlap
+from warrener.rules.time.schedule import MOST_WAITING, FireOrder, Misfire, Overlap
 from warrener.values.problems import meant, show
 from warrener.workflows.written import Written, listed
 
 MOST_CRONS = 20
 MOST_RUNS = 1_000
 MOST_DATES = 1_000
-OF_RUNS = frozenset({"misfire", "late", "catch_up", "overlap", "jitter", "params", "label"})
+OF_RUNS = frozenset({"misfire", "late", "catch_up", "overlap", "order", "max_waiting", "jitter", "params", "label"})
 """The fields that leave the logical times as they are."""
 
 
@@ -64,6 +64,8 @@ class ScheduleFields(Written):
     late: _Seconds = timedelta(minutes=5)
     catch_up: PositiveDuration | None = None
     overlap: Annotated[Overlap | int, BeforeValidator(_overlap)] = "queue"
+    order: FireOrder = "oldest_first"
+    max_waiting: int | None = Field(default=None, ge=1, le=MOST_WAITING, strict=True)
     label: NameText | None = None
     jitter: Duration = timedelta()
     params: dict[str, Any] = Field(default={})

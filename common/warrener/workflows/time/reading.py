@@ -107,6 +107,7 @@ class _Reader:
     def read(self) -> Schedule:
         fields = self._fields
         self._check_together()
+        self._check_queue()
         crons = [*self._crons()]
         written: list[ByCron | Every | At] = [*crons, *self._every(), *self._single()]
         rhythms = [self._on_open_days(one) for one in written]
@@ -123,8 +124,8 @@ class _Reader:
         if offset := re.fullmatch(r"Etc/GMT([+-][1-9]\d?)", fields.zone):
             self._warnings.append(f"{fields.zone} is UTC{-int(offset[1]):+}: these names have the opposite sign")
         return Schedule(
-            timetable, self._zone, fields.misfire, fields.late, fields.catch_up, fields.overlap, fields.jitter,
-            fields.params, tuple(dict.fromkeys(self._warnings)),
+            timetable, self._zone, fields.misfire, fields.late, fields.catch_up, fields.overlap, fields.order,
+            fields.max_waiting, fields.jitter, fields.params, tuple(dict.fromkeys(self._warnings)),
         )  # fmt: skip
 
     def _check_together(self) -> None:
@@ -138,6 +139,14 @@ class _Reader:
             self._refuse("only the fires of a cron line move to another day", "shift")
         if "catch_up" in given and self._fields.misfire == "skip":
             self._refuse("`misfire: skip` catches nothing up; write `late` for how late a fire may be", "catch_up")
+
+    def _check_queue(self) -> None:
+        fields = self._fields
+        if fields.overlap in ("skip", "replace_waiting", "cancel_running"):
+            for name in fields.model_dump(include={"order", "max_waiting"}, exclude_defaults=True):
+                self._refuse(f"`overlap: {fields.overlap}` keeps no queue; write `overlap: queue`, or a number", name)
+        elif fields.max_waiting is not None and fields.misfire != "all":
+            self._refuse("the fires that it holds back would be missed; write `misfire: all`", "max_waiting")
 
     def _crons(self) -> Iterator[ByCron]:
         fields = self._fields

@@ -53,7 +53,7 @@ def schedule_view(row: ScheduleRow, now: datetime, count: int = 1) -> ScheduleVi
         "state": "paused" if row.paused_at else "active" if pending or row.waiting else "ended",
         "schedule": json.loads(deployed.rule or "")["schedule"], "zone": schedule.zone.key, "next": coming,
         "waiting": row.waiting, "paused_at": row.paused_at, "paused_for": row.paused_for,
-        "overdue_since": pending if is_overdue else None,
+        "overdue_since": pending if is_overdue and not schedule.holds_back(row.waiting) else None,
     }  # fmt: skip
     return ScheduleView(**dict(view) | more)
 

@@ -23,6 +23,7 @@ _WAITING = (
     .order_by(fires.c.logical_time)
     .limit(bindparam("limit"))
 )
+_NEWEST_WAITING = _WAITING.order_by(None).order_by(fires.c.logical_time.desc())
 
 
 class SqlFires:
@@ -31,8 +32,8 @@ class SqlFires:
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
-    def waiting(self, schedule: str, limit: int) -> Sequence[FireRow]:
-        return self._fires(_WAITING, name=schedule, limit=limit)
+    def waiting(self, schedule: str, limit: int, *, newest_first: bool = False) -> Sequence[FireRow]:
+        return self._fires(_NEWEST_WAITING if newest_first else _WAITING, name=schedule, limit=limit)
 
     def history(self, schedule: str, before: datetime, limit: int) -> Sequence[FireRow]:
         query = select(fires).where(fires.c.schedule == schedule, fires.c.logical_time < before)

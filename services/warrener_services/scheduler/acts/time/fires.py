@@ -24,8 +24,9 @@ class Firing:
         self._tick, self._now = ledger.tick, ledger.tick.now
         self._going = ledger.going(row.name, CLOCK)
         self._stored = row.waiting
-        """How many waiting fires were not read yet; they come before those of `_waiting`."""
+        """How many waiting fires were not read yet; they are older than those of `_waiting`."""
         self._waiting: list[FireRow] = []
+        self._newest_first = schedule.order == "newest_first"
 
     def go_on(self) -> datetime | None:
         """Decide the fires that are due; return when to look again."""
@@ -33,12 +34,23 @@ class Firing:
         if row.cursor < row.deployed.since:
             self._follow_change()
         if row.paused_at is not None:
-            row.next_at, row.waiting = self._schedule.timetable.seek(row.cursor), self._stored + len(self._waiting)
+            row.next_at, row.waiting = self._schedule.timetable.seek(row.cursor), self._queued
             return None
         due_at = self._advance()
-        again_at = self._start_waiting()
-        row.waiting = self._stored + len(self._waiting)
+        again_at = None if self._expects_newer(due_at) else self._start_waiting()
+        row.waiting = self._queued
+        if self._schedule.holds_back(row.waiting):
+            return again_at
         return min(filter(None, (due_at, again_at)), default=None)
+
+    @property
+    def _queued(self) -> int:
+        return self._stored + len(self._waiting)
+
+    def _expects_newer(self, due_at: datetime | None) -> bool:
+        """Tell whether the next tick will queue fires that go before the waiting ones."""
+        has_room = self._queued < (self._schedule.max_waiting or MOST_WAITING)
+        return self._newest_first and due_at == self._now and has_room
 
     def _follow_change(self) -> None:
         """Leap to the change of the timetable. A fire of the old one that is still in time is kept."""
@@ -60,7 +72,7 @@ class Firing:
             if logical is None:
                 return None
             due_at = logical if left_out else schedule.due_at(row.name, logical)
-            if due_at > self._now or not left:
+            if due_at > self._now or not left or schedule.holds_back(self._queued):
                 return max(due_at, self._now)
             reason = left_out or schedule.lateness(row.name, logical, self._now)
             if reason is None:
@@ -73,7 +85,7 @@ class Firing:
 
     def _join(self, fire: FireRow) -> None:
         """Let a fire wait for its turn, as far as `overlap` allows."""
-        overlap, ahead = self._schedule.overlap, self._stored + len(self._waiting)
+        overlap, ahead = self._schedule.overlap, self._queued
         keeps_all = fire.reason is FireReason.CAUGHT_UP and self._schedule.misfire == "all"
         if overlap == "skip" and (self._going or ahead) and not keeps_all:
             blocker = f"run {self._going[0]} goes on" if self._going else "an earlier fire has its turn"
@@ -109,16 +121,18 @@ class Firing:
         while self._stored or self._waiting:
             if not has_room(len(self._going)):
                 return self._now + LOOK_AGAIN
-            if (self._stored and not stored) or self._ledger.is_full:
+            is_stored = not self._waiting if self._newest_first else self._stored > 0
+            if (is_stored and not stored) or self._ledger.is_full:
                 return self._now
             if not self._ledger.has_quota(self._row.deployed.owner):
                 return self._now + LOOK_AGAIN
-            self._stored -= bool(stored)
-            self._start((stored or self._waiting).pop(0))
+            self._stored -= is_stored
+            self._start(stored.pop(0) if is_stored else self._waiting.pop(-1 if self._newest_first else 0))
         return None
 
     def _read(self, most: int) -> list[FireRow]:
-        found = [*self._tick.tx.fires.waiting(self._row.name, most)] if self._stored else []
+        fires = self._tick.tx.fires
+        found = [*fires.waiting(self._row.name, most, newest_first=self._newest_first)] if self._stored else []
         self._stored = len(found) if len(found) < most else max(self._stored, most)
         return found
 
@@ -128,7 +142,7 @@ class Firing:
             self._ledger.skip(fire, FireReason.EXISTS, "a backfill has run it")
         elif (decided := self._ledger.start(fire, row.deployed, self._schedule)).run is None:
             self._trouble(decided.detail or "")
-        elif row.is_troubled and 2 * (self._stored + len(self._waiting)) < MOST_WAITING:
+        elif row.is_troubled and 2 * self._queued < MOST_WAITING:
             row.is_troubled = False
             self._tick.alert(_alert(row.deployed, "keeps up again", over=True))
 

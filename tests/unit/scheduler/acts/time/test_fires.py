@@ -159,6 +159,30 @@ def test_a_full_queue_is_alerted_once_and_ends_with_its_schedule(office: Office)
     assert [alert.over for alert in office.alerts if alert.kind == "schedule-trouble"] == [False, True]
 
 
+@pytest.mark.parametrize(
+    ("fields", "minutes"),
+    [
+        ({"order": "newest_first"}, [4, 3, 2, 1, 0]),
+        ({"max_waiting": 2}, [0, 1, 2, 3, 4]),
+        ({"order": "newest_first", "max_waiting": 2}, [1, 2, 3, 4, 0]),
+    ],
+)
+def test_a_queue_has_its_order_and_its_bound_loses_no_fire(
+    office: Office, fields: dict[str, Any], minutes: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(fires, "AT_ONCE", 2)
+    schedule = {**MINUTELY, "until": "2026-03-01T12:05Z", "misfire": "all", **fields}
+    office.deploy(schedule)
+    office.go_to("13:00")
+    view = office.deploy(schedule)
+    assert (view.waiting, view.overdue_since) == (fields.get("max_waiting", 4), None)
+    started = []
+    while going := office.going():
+        started += [office.run(run).logical_time.minute for run in going]
+        office.finish()
+    assert started == minutes
+
+
 def test_parameters_that_fail_are_refused_at_the_deploy_or_alerted_at_their_fire(office: Office) -> None:
     def dividing(minute: int) -> dict[str, Any]:
         return {
@@ -230,14 +254,18 @@ def test_each_logical_time_has_one_fire_whatever_happens(seed: int, monkeypatch:
     rng, office, engines = Random(seed), Office(seed=seed), list[Engine]()
     for module, name in ((fires, "AT_ONCE"), (ledger, "_MOST_FIRES"), (schedules, "_AT_ONCE")):
         monkeypatch.setattr(module, name, rng.choice((1, 3, 100)))
-    overlap = rng.choice(("queue", "skip", "replace_waiting", "cancel_running", "allow"))
+    overlap = rng.choice(("queue", "skip", "replace_waiting", "cancel_running", "allow", 2))
     rules = {"misfire": rng.choice(("skip", "latest", "all")), "overlap": overlap, "jitter": rng.choice((0, 50))}
+    if overlap in ("queue", "allow", 2):
+        rules["order"] = rng.choice(("oldest_first", "newest_first"))
+        rules |= rng.choice(({}, {"misfire": "all", "max_waiting": rng.choice((1, 3))}))
     office.deploy(
         {**MINUTELY, "until": "2026-03-01T12:15Z", **rules}, **rng.choice(({}, {"concurrency": {"key": "k"}}))
     )
     for _ in range(25):
         disturb(office, rng, engines)
-        assert overlap == "allow" or sum(not office.run(run).origin for run in office.going()) <= 1
+        assert sum(not office.run(run).origin for run in office.going()) <= {"allow": 15, 2: 2}.get(overlap, 1)
+        assert sum(one.state == "waiting" for one in office.fires()) <= rules.get("max_waiting", 15)
     office.resume()
     office.now += timedelta(hours=1)
     office.crash()
@@ -248,6 +276,7 @@ def test_each_logical_time_has_one_fire_whatever_happens(seed: int, monkeypatch:
     found = office.fires()
     assert [one.logical_time.minute for one in found if not one.origin] == [*range(15)]
     assert not office.going()
+    assert "max_waiting" not in rules or all(one.run or one.reason == "exists" for one in found)
     assert all(one.state != "waiting" for one in found)
     assert sorted(one.run for one in found if one.run) == sorted(office.all_runs())
     assert {*Counter(one.logical_time for one in found if one.run).values()} <= {1}
