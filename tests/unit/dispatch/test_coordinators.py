@@ -160,6 +160,23 @@ def test_concurrency_bounds_the_runs(mill: Mill, tmp_path: Path) -> None:
     assert [one.state for one in mill.fires("default/c")] == ["started"] * 4 + ["waiting"]
 
 
+@pytest.mark.parametrize(
+    ("execution", "throttle", "states"),
+    [
+        ("FIFO", 1, "started started waiting"), ("LIFO", 2, "started waiting started waiting"),
+        ("LIFO", -1, "started waiting waiting waiting started"),
+        ("LAST_ONLY", 2, "started skipped skipped skipped started"),
+    ],
+)  # fmt: skip
+def test_controls_shape_the_queue(mill: Mill, tmp_path: Path, execution: str, throttle: int, states: str) -> None:
+    controls = f"<controls><execution>{execution}</execution><throttle>{throttle}</throttle></controls>"
+    fire(mill, imported(tmp_path, controls))
+    mill.later(hours=4)
+    mill.end()
+    mill.later()
+    assert [one.state for one in mill.fires("default/c")] == states.split()
+
+
 def test_a_bundle_is_paused_and_resumed_as_one(mill: Mill, tmp_path: Path) -> None:
     mill.client.deploy(imported(tmp_path).definition)
     member = f"""<coordinator name="%s" enabled="%s"><app-path>/{tmp_path.name}/c.xml</app-path><configuration>

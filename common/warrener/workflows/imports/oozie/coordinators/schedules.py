@@ -23,8 +23,8 @@ _MINUTES = {"minutes": 1, "hours": 60, "days": 24 * 60, "weeks": 7 * 24 * 60}
 _IN_ALL_MONTHS = 28
 _LAST_VALUES = (59, 23, 31, 12, 6)
 _EXECUTIONS = {
-    "FIFO": {}, "LIFO": {}, "LAST_ONLY": {"overlap": "replace_waiting", "misfire": "latest"},
-    "NONE": {"overlap": "skip", "misfire": "skip"},
+    "FIFO": {}, "LIFO": {"order": "newest_first"},
+    "LAST_ONLY": {"overlap": "replace_waiting", "misfire": "latest"}, "NONE": {"overlap": "skip", "misfire": "skip"},
 }  # fmt: skip
 
 
@@ -101,7 +101,7 @@ def _cron(text: str) -> dict[str, Json]:
 
 def controls_of(root: Element, scope: PropertyScope) -> tuple[dict[str, Json], dict[str, Json]]:
     """Return the fields of the schedule, and those of each condition."""
-    fields: dict[str, Json] = {"misfire": "all", "overlap": 1}
+    fields: dict[str, Json] = {"misfire": "all", "overlap": 1, "max_waiting": MOST_WAITING}
     waits, order = {}, {}
     for controls in root.each("controls"):
         for child in scope.only(controls, "timeout", "concurrency", "execution", "throttle"):
@@ -112,13 +112,21 @@ def controls_of(root: Element, scope: PropertyScope) -> tuple[dict[str, Json], d
                 elif child.name == "concurrency":
                     fields["overlap"] = "allow" if whole(text) < 0 else whole(text)
                 elif child.name == "throttle":
-                    scope.say(child, f"up to {MOST_WAITING:,} fires wait here; later ones are skipped, with an alert")
+                    fields["max_waiting"] = _throttle(child, whole(text), scope)
                 elif whole(text) >= 0:
                     waits = {"timeout": f"{whole(text) or 1}m"}
                     scope.say(child, "it counts from the start of the run, and is a minute at least")
-        if order and fields["overlap"] != 1:
+        if "overlap" in order and fields["overlap"] != 1:
             scope.say(controls, "with LAST_ONLY and NONE one run goes on at a time, whatever <concurrency> says")
+    if "overlap" in order:
+        del fields["max_waiting"]
     return fields | order, waits
+
+
+def _throttle(element: Element, number: int, scope: PropertyScope) -> int:
+    most = number if 1 <= number <= MOST_WAITING else MOST_WAITING
+    scope.say(element, f"up to {most:,} fires wait for their turn; runs that wait for data count for <concurrency>")
+    return most
 
 
 def _minutes(name: str, arguments: list[str]) -> str | None:
@@ -130,7 +138,7 @@ def _execution(element: Element, text: str, scope: PropertyScope) -> dict[str, s
     if text not in _EXECUTIONS:
         raise Untranslatable(f"there is no execution '{printable(text)}'; there are {', '.join(_EXECUTIONS)}")
     if text == "LIFO":
-        scope.say(element, "the oldest waiting fire starts first here")
+        scope.say(element, "the newest fire within <throttle> starts first, even if only older ones have their data")
     elif text != "FIFO":
         scope.say(element, "only fires are skipped: a run that waits for its data stays")
     return _EXECUTIONS[text]
