@@ -141,6 +141,8 @@ class BackfillRow:
     existing: int = 0
     refused: int = 0
     finished_at: datetime | None = None
+    only_failed: bool = False
+    """Then `existing` counts all logical times that it leaves out."""
 
 
 class Schedules(Protocol):
@@ -209,6 +211,13 @@ class Fires(Protocol):
 
     def with_runs(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
         """Return those of some logical times for which the clock or a backfill has started a run, however long ago."""
+        ...
+
+    def with_failures(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
+        """Return those of some logical times whose latest run has failed or was cancelled.
+
+        The runs of the clock and of backfills count, until their fires are folded.
+        """
         ...
 
     def ends(self, backfill: BackfillRow) -> Mapping[str, int]:

@@ -756,6 +756,7 @@ backfills = Table(
     Column("parallel", Integer, nullable=False),
     Column("newest_first", Boolean, nullable=False),
     Column("again", Boolean, nullable=False),
+    Column("only_failed", Boolean, nullable=False, server_default=text("false")),
     Column("task_class", Text, nullable=False),
     Column("total", Integer, nullable=False),
     Column("by", Text, nullable=False),

@@ -60,6 +60,9 @@ async def test_a_backfill_knows_its_runs(store: Store) -> None:
     assert await store.read(lambda tx: tx.fires.ends(backfill)) == {"accepted": 1, "failed": 1}
     await store.transact(lambda tx: tx.past.drop(tx.past.find(failed.shard, NOW, 9), NOW))
     assert await store.read(lambda tx: tx.runs.load([failed.id])) == {}
+    assert await store.read(lambda tx: tx.fires.with_failures(NAME, TIMES)) == {TIMES[1]}
+    await write(store, Changes(fires=[FIRES[1]._replace(origin="a", run=runs[2].id, at=NOW + DAY)]))
+    assert await store.read(lambda tx: tx.fires.with_failures(NAME, TIMES)) == set()
     assert await store.read(lambda tx: tx.fires.ends(backfill)) == {"accepted": 1, "failed": 1}
 
 

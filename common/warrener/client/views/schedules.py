@@ -53,6 +53,7 @@ class BackfillAsked(ByAsked):
     parallel: int = Field(default=1, ge=1, le=1_000, description="How many of its runs go on at once.")
     newest_first: bool = False
     again: bool = Field(default=False, description="Also run the logical times that have a run.")
+    failed: bool = Field(default=False, description="Only the logical times whose latest run failed or was cancelled.")
     task_class: NameText = Field(default="batch", description="The class of every task.")
     confirmed: bool = Field(default=False, description=f"Needed for more than {UNASKED:,} runs.")
     dry_run: bool = Field(default=False, description="Only tell what would run.")
@@ -111,6 +112,7 @@ class BackfillView(View):
     total: Number
     started: Number = 0
     existing: Number = 0
+    only_failed: bool = Field(default=False, description="Then `existing` counts the times without a failed run.")
     refused: Number = 0
     going: Number = Field(default=0, description="Its unfinished runs.")
     failed: Number = Field(default=0, description="Its runs that have failed, or were cancelled.")

@@ -22,6 +22,7 @@ _EPILOG = """\
 [bold]Examples[/bold]
   warrener backfill nightly --from 2026-11-01 --to 2026-11-30 --dry-run
   warrener backfill nightly --from 2026-11-01 --to 2026-11-30 --parallel 4
+  warrener backfill nightly --from 2026-11-01 --to 2026-11-30 --failed
 
 Dates are those of the schedule's zone. The exit code is 1 unless all its runs succeed. Ctrl-C stops watching, and the \
 backfill goes on.
@@ -46,6 +47,7 @@ def backfill(
     parallel: Annotated[int, typer.Option(min=1, max=1_000, help="How many of its runs go on at once.")] = 1,
     newest_first: Annotated[bool, typer.Option("--newest-first", help="Begin with the latest logical time.")] = False,
     again: Annotated[bool, typer.Option("--again", help="Also run the logical times that have a run.")] = False,
+    failed: Annotated[bool, typer.Option("--failed", help="Only times whose latest run did not succeed.")] = False,
     task_class: Annotated[str, typer.Option("--class", help="The class of every task.")] = "batch",
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would run.")] = False,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask before more than 1,000 runs.")] = False,
@@ -60,7 +62,7 @@ def backfill(
     with Client() as client:
         ask = partial(
             client.backfill, workflow, begins, ends, project=project, parallel=parallel, newest_first=newest_first,
-            again=again, task_class=task_class,
+            again=again, failed=failed, task_class=task_class,
         )  # fmt: skip
         if dry_run:
             (say_json if as_json else _show_plan)(ask(dry_run=True))
@@ -123,7 +125,8 @@ def _show_plan(plan: BackfillView) -> None:
 
 def _summary(plan: BackfillView) -> str:
     runs = plan.total - plan.existing
-    others = f"; {plan.existing:,} of its logical times had a run, which --again repeats" * bool(plan.existing)
+    why = "have no failure to repeat" if plan.only_failed else "had a run, which --again repeats"
+    others = f"; {plan.existing:,} of its logical times {why}" * bool(plan.existing)
     return f"This backfill would start {runs:,} run{'s' * (runs != 1)} of {plan.workflow}{others}."
 
 
@@ -153,9 +156,9 @@ def _watch(client: Client, view: BackfillView, *, as_json: bool) -> None:
         say_aside(f"It goes on; `warrener backfills cancel {view.id}` ends it.")
         raise
     say_json(view) if as_json else say(progress(view))
-    if view.existing and not as_json:
+    if view.existing and not (as_json or view.only_failed):
         say_aside(
-            f"Earlier runs count, also failed ones; `warrener schedules history {view.workflow}` has their states."
+            f"Earlier runs count; --failed repeats the failed ones. See `warrener schedules history {view.workflow}`."
         )
     if view.failed or view.refused or view.state == "cancelled":
         say_aside(f"`warrener schedules history {view.workflow} --before {stamp(view.ends_at)}` shows each fire.")

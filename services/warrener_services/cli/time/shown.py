@@ -92,7 +92,8 @@ def show_history(page: FirePage) -> None:
 def progress(view: BackfillView) -> str:
     """Say how far a backfill is."""
     done = view.started - view.going + view.existing + view.refused
-    more = {"running": view.going, "had a run": view.existing, "failed": view.failed, "refused": view.refused}
+    left_out = "left out" if view.only_failed else "had a run"
+    more = {"running": view.going, left_out: view.existing, "failed": view.failed, "refused": view.refused}
     counts = "".join(f", {number:,} {word}" for word, number in more.items() if number)
     return f"Backfill {view.id} is {view.state}: {done:,} of {view.total:,} done{counts}."
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from datetime import datetime
+from functools import partial
 from itertools import islice
 
 from warrener.client.views import LIMIT
@@ -31,6 +32,8 @@ _A_QUERY = 5_000
 
 async def begin(gateway: Gateway, caller: Caller, name: str, asked: BackfillAsked) -> BackfillView:
     """Commit a backfill, or tell what it would run; raises NotFound, InvalidWorkflow, Conflict."""
+    if asked.again and asked.failed:
+        raise InvalidWorkflow(["`again` runs all logical times, and `failed` only the failed ones; choose one"])
     deployed, now = (await gateway.read(lambda tx: scheduled(tx, name))).deployed, gateway.clock.now()
     times = await asyncio.to_thread(lambda: _times(schedule_of(deployed.rule or ""), asked, now))
     definition = await gateway.read(lambda tx: definition_in(tx, deployed))
@@ -38,9 +41,9 @@ async def begin(gateway: Gateway, caller: Caller, name: str, asked: BackfillAske
     row = BackfillRow(
         deployed, asked.id or new_token(gateway.rng), times[0], times[-1] + SECOND, asked.parallel, asked.newest_first,
         asked.again, asked.task_class, len(times), asked.by, now,
-        cursor=times[-1] + JUST if asked.newest_first else times[0] - JUST,
+        cursor=times[-1] + JUST if asked.newest_first else times[0] - JUST, only_failed=asked.failed,
     )  # fmt: skip
-    wanted = times if asked.again else await _without_runs(gateway, name, times)
+    wanted = times if asked.again else await _wanted(gateway, row, times)
     if asked.dry_run:
         first = sorted(wanted, reverse=asked.newest_first)[:LIMIT]
         plan = {"id": "", "state": "planned", "existing": len(times) - len(wanted), "times": first}
@@ -89,12 +92,15 @@ def _times(schedule: Schedule, asked: BackfillAsked, now: datetime) -> list[date
     return times
 
 
-async def _without_runs(gateway: Gateway, name: str, times: Sequence[datetime]) -> list[datetime]:
-    async def with_runs(some: Sequence[datetime]) -> set[datetime]:
-        return await gateway.read(lambda tx: tx.fires.with_runs(name, some))
+async def _wanted(gateway: Gateway, row: BackfillRow, times: Sequence[datetime]) -> list[datetime]:
+    """Return the logical times that a backfill would run now."""
 
-    existing = {one for n in range(0, len(times), _A_QUERY) for one in await with_runs(times[n : n + _A_QUERY])}
-    return [one for one in times if one not in existing]
+    def among(some: Sequence[datetime], tx: Transaction) -> set[datetime]:
+        name = row.deployed.schedule
+        return tx.fires.with_failures(name, some) if row.only_failed else {*some} - tx.fires.with_runs(name, some)
+
+    parts = (times[n : n + _A_QUERY] for n in range(0, len(times), _A_QUERY))
+    return [one for some in parts for one in await gateway.read(partial(among, some))]
 
 
 def _add(tx: Transaction, row: BackfillRow) -> BackfillView:

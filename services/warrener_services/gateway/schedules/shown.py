@@ -77,7 +77,7 @@ def backfill_view(row: BackfillRow, ends: Mapping[str, int]) -> BackfillView:
         state=row.wish if row.finished_at is None or row.wish == "cancelled" else "finished",
         begins_at=row.begins_at, ends_at=row.ends_at, total=row.total, started=row.started, existing=row.existing,
         refused=row.refused, going=sum(number for state, number in ends.items() if state not in FINAL),
-        failed=ends.get(RunState.FAILED, 0) + ends.get(RunState.CANCELLED, 0),
+        failed=ends.get(RunState.FAILED, 0) + ends.get(RunState.CANCELLED, 0), only_failed=row.only_failed,
     )  # fmt: skip
 
 

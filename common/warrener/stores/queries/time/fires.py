@@ -10,6 +10,7 @@ from typing import Any
 
 from sqlalchemy import BigInteger, Connection, Select, bindparam, delete, func, insert, select
 
+from warrener.runs import RunState
 from warrener.store.schedules import HAND, BackfillRow, FireRow, FireState, FoldedDay
 from warrener.stores.rows import Rows
 from warrener.stores.tables import IS_WAITING, fires, folded_fires, runs, to_microseconds
@@ -17,6 +18,8 @@ from warrener.values.zones import DAY, SECOND
 
 _BYTES_A_DAY = DAY // SECOND // 8
 _KEY = ("schedule", "logical_time", "origin")
+_RUN_STATE = func.coalesce(runs.c.state, fires.c.run_state)
+_WITH_RUNS = fires.outerjoin(runs, runs.c.id == fires.c.run)
 _WAITING = (
     select(fires)
     .where(fires.c.schedule == bindparam("name"), IS_WAITING)
@@ -62,12 +65,20 @@ class SqlFires:
             found.update(one for one in by_day[row.day] if seconds & _bit_of(one))
         return found
 
+    def with_failures(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
+        given = Rows(self._connection.dialect.name, {"moment": BigInteger()})
+        ours = fires.c.schedule == schedule, fires.c.run.is_not(None), ~fires.c.origin.startswith(HAND)
+        query = select(fires.c.logical_time, _RUN_STATE).select_from(_WITH_RUNS).order_by(fires.c.at, fires.c.run)
+        query = query.where(*ours, fires.c.logical_time.in_(select(given.table.c.moment)))
+        rows = self._connection.execute(query, given.bind((to_microseconds(one),) for one in times))
+        latest = {row[0]: row[1] for row in rows}
+        return {time for time, state in latest.items() if state in (RunState.FAILED, RunState.CANCELLED)}
+
     def ends(self, backfill: BackfillRow) -> Mapping[str, int]:
-        state = func.coalesce(runs.c.state, fires.c.run_state)
-        query = select(state, func.count()).select_from(fires.outerjoin(runs, runs.c.id == fires.c.run))
-        ours = fires.c.schedule == backfill.deployed.schedule, fires.c.origin == backfill.id, state.is_not(None)
+        query = select(_RUN_STATE, func.count()).select_from(_WITH_RUNS)
+        ours = fires.c.schedule == backfill.deployed.schedule, fires.c.origin == backfill.id, _RUN_STATE.is_not(None)
         query = query.where(*ours, fires.c.logical_time.between(backfill.begins_at, backfill.ends_at))
-        return {row[0]: row[1] for row in self._connection.execute(query.group_by(state))}
+        return {row[0]: row[1] for row in self._connection.execute(query.group_by(_RUN_STATE))}
 
     def folded(self, schedule: str, before: datetime, limit: int) -> Sequence[FoldedDay]:
         query = select(*(folded_fires.c[name] for name in FoldedDay._fields)).order_by(folded_fires.c.day.desc())

@@ -26,11 +26,12 @@ def fill(ledger: FireLedger, row: ScheduleRow, backfill: BackfillRow) -> datetim
     timetable = schedule.timetable.within(backfill.begins_at, backfill.ends_at)
     direction = Direction.EARLIER if backfill.newest_first else Direction.LATER
     times = [*islice(timetable.times(backfill.cursor, direction), AT_ONCE)]
-    existing = set() if backfill.again else ledger.with_runs(row.name, times)
+    left_out = _left_out(ledger, backfill, times)
     for logical in times:
         fire = new_fire(backfill.deployed, logical, backfill.id, schedule.zone, now)
-        if logical in existing:
-            ledger.skip(fire, FireReason.EXISTS)
+        if logical in left_out:
+            if not backfill.only_failed:  # a window would take a time without a run for skipped
+                ledger.skip(fire, FireReason.EXISTS)
             backfill.existing += 1
         elif ledger.is_full:
             return now
@@ -46,3 +47,9 @@ def fill(ledger: FireLedger, row: ScheduleRow, backfill: BackfillRow) -> datetim
         return now if len(times) == AT_ONCE else now + LOOK_AGAIN
     backfill.finished_at = now
     return None
+
+
+def _left_out(ledger: FireLedger, backfill: BackfillRow, times: list[datetime]) -> set[datetime]:
+    if backfill.only_failed:
+        return {*times} - ledger.with_failures(backfill.deployed.schedule, times)
+    return set() if backfill.again else ledger.with_runs(backfill.deployed.schedule, times)

@@ -56,8 +56,11 @@ class FireLedger:
 
     def with_runs(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
         """Return those of some logical times that have a run."""
-        new = {fire.logical_time for fire in self.fires.values() if fire.schedule == schedule and fire.run}
-        return self.tick.tx.fires.with_runs(schedule, times) | new.intersection(times)
+        return self.tick.tx.fires.with_runs(schedule, times) | self._started(schedule).intersection(times)
+
+    def with_failures(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
+        """Return those of some logical times whose latest run has failed or was cancelled."""
+        return self.tick.tx.fires.with_failures(schedule, times) - self._started(schedule)
 
     def has_quota(self, owner: str) -> bool:
         """Tell whether an owner may have one more run, and count it."""
@@ -84,6 +87,9 @@ class FireLedger:
         take_in(self.tick, run, text)
         self.going(fire.schedule, fire.origin).append(run.id)
         return self.keep(fire._replace(state=FireState.STARTED, run=run.id, version=deployed.version, at=self.tick.now))
+
+    def _started(self, schedule: str) -> set[datetime]:
+        return {fire.logical_time for fire in self.fires.values() if fire.schedule == schedule and fire.run}
 
     def _run(
         self, fire: FireRow, deployed: DeployedRow, schedule: Schedule, definition: Definition, task_class: str | None

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from mill import Mill
 from office import NAME, Office
-from rig import at_once
+from rig import at_once, call
 from warrener.client.views.schedules import ByAsked
 from warrener.errors import Conflict, InvalidWorkflow
 from warrener.workflows.fields.policy import policy_of
@@ -39,6 +40,29 @@ def test_a_backfill_makes_no_other_runs_and_none_twice(office: Office, is_folded
     office.backfill("2025-01-01", "2025-01-03T00:00Z", again=True, parallel=5)
     office.finish()
     assert len(office.going()) == 2
+
+
+def test_only_failures_are_repeated_and_each_once() -> None:
+    mill, days = Mill(), ("2026-01-01", "2026-01-05")
+    mill.put_up("w", {"a": call(retry=0)}, schedule="@daily")
+    mill.backfill("2026-01-01", "2026-01-04", parallel=4)
+    mill.later()
+    succeeded, failed, cancelled, _ = (one.run for one in mill.fires())
+    mill.end(succeeded)
+    mill.wish(cancelled, "cancel")
+    for run in (failed, cancelled):
+        mill.end(run, cause="exit")
+    mill.later()
+    assert [one.day for one in mill.backfill(*days, failed=True, dry_run=True).times] == [2, 3]
+    both = [mill.backfill(*days, failed=True, parallel=5) for _ in range(2)]
+    mill.later()
+    mill.end()
+    mill.later()
+    assert [one.logical_time.day for one in mill.fires()] == [1, 2, 2, 3, 3, 4]
+    assert {(one.state, one.existing) for one in map(mill.progress, both)} == {("finished", 3), ("finished", 5)}
+    assert mill.backfill(*days, failed=True, dry_run=True).times == []
+    with pytest.raises(InvalidWorkflow, match="choose one"):
+        mill.backfill(*days, failed=True, again=True)
 
 
 def test_a_backfill_has_its_own_order_and_its_own_pause(office: Office) -> None:
