@@ -150,6 +150,14 @@ def test_a_lost_line_is_named_and_the_action_fails(tmp_path: Path, parts: str, s
     assert says in made.definition["tasks"]["action"]["job"]["shell"]
 
 
+def test_a_data_set_may_have_one_place_for_all_times(mill: Mill, tmp_path: Path) -> None:
+    imported(tmp_path)
+    (tmp_path / "c.xml").write_text(COORDINATOR.replace("${MONTH}${DAY}", "all") % inputs(a="current(0)"))
+    given = GIVEN | {"every": "60", "zone": "UTC", "value": "${coord:dataIn('a')}"}
+    fire(mill, import_application("c.xml", Folder(tmp_path), given=given))
+    assert work(mill, "0301") == ["s3:all"]
+
+
 def test_concurrency_bounds_the_runs(mill: Mill, tmp_path: Path) -> None:
     fire(mill, imported(tmp_path, "<controls><concurrency>2</concurrency></controls>" + inputs(a="current(0)")))
     mill.later(hours=4)

@@ -50,6 +50,7 @@ DAILY = {"cron": "@daily"}
         ({**DAILY, "params": {"day": 3}}, "schedule.params.day: expected text"),
         ({**DAILY, "params": {"day": "{{ run.id }}"}}, "know only logical, previous and next"),
         ({**DAILY, "params": {"day": "{{ logical | dat }}"}}, "unknown filter"),
+        ({**DAILY, "params": {"day": "{{ logical | date('YYYY') }}"}}, "as date('%Y') for the year"),
         ({**DAILY, "params": {"day": "x" * 40_000}}, "are taken at most"),
     ],
 )

@@ -183,7 +183,12 @@ def _check_filter(node: nodes.Filter) -> None:
     if node.kwargs or node.dyn_args or node.dyn_kwargs or len(node.args) not in FILTERS[node.name].arguments:
         raise TemplateProblem(f"the filter '{node.name}' is written {FILTERS[node.name].usage}")
     if node.name == "date" and node.args and isinstance(node.args[0], nodes.Const):
-        date_format(node.args[0].value)
+        form = date_format(node.args[0].value)
+        if "%" not in form:
+            raise TemplateProblem(
+                f"date({form!r}) would give this very text for every time; write its parts with %,"
+                " as date('%Y') for the year, or date('%Y-%m-%d %H:%M')"
+            )
 
 
 def _scan_path(node: nodes.Node, depth: int) -> References:

@@ -15,6 +15,7 @@ from warrener.workflows.imports.oozie.coordinators.scope import (
     NOMINAL,
     PropertyScope,
     constant,
+    date_with,
     unit_of,
     whole,
 )
@@ -49,7 +50,7 @@ class OozieDataset:
 
     def place(self, times: str) -> str:
         """Return the expression of the URI at a time, or of a list of them."""
-        return f"{times} | date({quoted(self.uri)})"
+        return f"{times} | {date_with(self.uri)}"
 
 
 class Instances(NamedTuple):

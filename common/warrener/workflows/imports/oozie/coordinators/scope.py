@@ -150,4 +150,9 @@ def _date_filter(form: str) -> str:
     if form in _UNPADDED:
         return f"date('{_UNPADDED[form]}') | int"
     pattern = re.sub(r"'[^']{0,200}'|([A-Za-z])\1{0,9}", ours, form.replace("%", "%%"))
-    return f"date({quoted(pattern)})"
+    return date_with(pattern)
+
+
+def date_with(form: str) -> str:
+    """Return the filter `date`. Oozie allows a format without any part of a time, which has to be computed here."""
+    return f"date({quoted(form)})" if "%" in form else f"date({quoted(form)} | string)"
