@@ -46,6 +46,7 @@ def validate(
     from warrener.client.packs import Luggage
     from warrener.errors import InvalidWorkflow
     from warrener.workflows.time.reading import rule_text, schedule_of
+    from warrener.workflows.time.traps import schedule_warnings
 
     from .arguments import read_definition
     from .described import wrong_names
@@ -61,7 +62,7 @@ def validate(
         say_json({"problems": error.problems})
         raise typer.Exit(2) from None
     rule = rule_text(definition.definition)
-    for warning in schedule_of(rule).warnings if rule else ():
+    for warning in schedule_warnings(definition.definition, schedule_of(rule)) if rule else ():
         say_aside(f"warning: schedule: {warning}")
     tasks = definition.task_names
     required = [name for name, param in definition.params.items() if param.required]

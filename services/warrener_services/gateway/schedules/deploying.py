@@ -22,6 +22,7 @@ from warrener.workflows.submission import definition_row
 from warrener.workflows.targets_file.described import changes
 from warrener.workflows.templates.cost import READ_AT_ONCE_S, reading_s
 from warrener.workflows.time.reading import has_same_times, rule_text, schedule_of
+from warrener.workflows.time.traps import schedule_warnings
 from warrener_services.gateway.accepting import missing_code, untold
 from warrener_services.gateway.callers import Caller
 from warrener_services.gateway.gateway import Gateway
@@ -118,9 +119,10 @@ async def _tried(gateway: Gateway, caller: Caller, version: DeployedRow, definit
     if version.rule is None:
         return []
     schedule = await asyncio.to_thread(schedule_of, version.rule)
+    warnings = await asyncio.to_thread(lambda: [*schedule_warnings(definition.definition, schedule)])
     if (first := schedule.timetable.seek(version.at)) is None:
-        return [*schedule.warnings, "its schedule has no fire after now; `warrener backfill` runs those of the past"]
-    return [*schedule.warnings, *await try_run(gateway, caller, version, definition.definition, first)]
+        return [*warnings, "its schedule has no fire after now; `warrener backfill` runs those of the past"]
+    return [*warnings, *await try_run(gateway, caller, version, definition.definition, first)]
 
 
 def _changes(tx: Transaction, old: ScheduleRow | None, version: DeployedRow, definition: Definition) -> list[str]:

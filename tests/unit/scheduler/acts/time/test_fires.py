@@ -44,6 +44,19 @@ def test_a_run_has_the_logical_time_and_the_parameters_of_its_fire(office: Offic
     assert office.all_runs() == [run.id]
 
 
+def test_the_day_of_utc_is_warned_of_with_the_spelling_for_the_zone(office: Office) -> None:
+    def warnings(expression: str, zone: str = "Pacific/Auckland") -> list[str]:
+        task = call(args={"day": f"{{{{ {expression} }}}}"})
+        return office.deploy({**HOURLY, "zone": zone}, tasks={"a": task}).warnings
+
+    assert warnings("run.logical_time | date", "UTC") == warnings("run.logical_time | date('%H:%MZ')") == []
+    (warning,) = warnings("run.logical_time|date('%d')")
+    assert "tasks.a.call.args.day" in warning
+    assert warnings(warning.split("`")[3]) == []
+    office.go_to("12:00")
+    assert office.orders[0].body["args"] == {"day": "2026-03-02"}
+
+
 def test_a_fire_asks_for_no_run_times_of_its_own(office: Office, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("warrener.stores.queries.run_times.SqlRunTimes.of", None)
     office.deploy(MINUTELY)
