@@ -31,6 +31,7 @@ def test_a_deployed_workflow_fires_and_is_backfilled(tmp_path: Path) -> None:
         assert "3 of 3 done." in terminal.gets("backfill", *RANGE)
         assert "would start 0 runs" in terminal.gets("backfill", *RANGE, "--dry-run")
         assert "3 of 3 done, 3 left out." in terminal.gets("backfill", *RANGE, "--failed")
+        assert "2019-12-31 18:30:02Z" in terminal.gets("runs")
         assert "--yes" in terminal.types("backfill", *RANGE[:-1], "2020-01-01T01:00").stderr
         assert "succeeded" in terminal.gets("schedules", "trigger", "beat", "-p", "at=007", "--watch")
         file.write_text(file.read_text().replace("1s", "1h"))

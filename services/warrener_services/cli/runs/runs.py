@@ -82,7 +82,7 @@ def runs(
 ) -> None:
     """List runs, newest first."""
     from warrener.client.blocking import Client
-    from warrener_services.cli.screen import ago, lasted, say, say_aside, say_json, show_table, state_text
+    from warrener_services.cli.screen import say, say_aside, say_json
 
     with Client() as client:
         page = _look_on(
@@ -99,19 +99,29 @@ def runs(
         chosen = state or owner or workflow or before or tag or param or output
         say("There are no such runs." if chosen else "There are no runs yet.")
         return
-    show_table(
-        ("RUN", "WORKFLOW", "STATE", "ENDED", "OWNER", "ACCEPTED", "TOOK"),
-        [
-            (
-                run.id, run.workflow, state_text(run.state), f"{run.task_count - run.unfinished}/{run.task_count}",
-                run.owner, ago(run.accepted_at), lasted(run.accepted_at, run.finished_at),
-            )
-            for run in page.runs
-        ],
-        right=("ENDED",),
-    )  # fmt: skip
+    _show_runs(page.runs)
     if page.next:
         say_aside(f"There may be more: warrener runs --before {page.next}")
+
+
+def _show_runs(runs: Sequence[RunView]) -> None:
+    """Show a line for each run; logical times get a column if there are any."""
+    from warrener.values.zones import stamp
+    from warrener_services.cli.screen import ago, lasted, show, state_text, table_of
+
+    headings = "RUN", "WORKFLOW", "STATE", "ENDED", "OWNER", "ACCEPTED", "TOOK", "LOGICAL TIME"
+    rows = [
+        (
+            run.id, run.workflow, state_text(run.state), f"{run.task_count - run.unfinished}/{run.task_count}",
+            run.owner, ago(run.accepted_at), lasted(run.accepted_at, run.finished_at),
+            stamp(run.logical_time).replace("T", " ") if run.logical_time else "",
+        )
+        for run in runs
+    ]  # fmt: skip
+    end = None if any(run.logical_time for run in runs) else -1
+    table = table_of(headings[:end], [row[:end] for row in rows], right=("ENDED",))
+    table.columns[0].no_wrap = True  # people copy the id, also from a narrow terminal
+    show(table)
 
 
 def _look_on(ask: Callable[..., RunPage], before: str | None, limit: int) -> RunPage:
