@@ -60,6 +60,15 @@ def test_events_count_from_the_look_back_and_each_once(mill: Mill, awaits: Any, 
     assert [one.body["args"]["got"] for one in mill.orders] == [got]
 
 
+def test_why_tells_of_the_events_that_did_not_match(mill: Mill) -> None:
+    run = mill.begin({"a": call(awaits={"event": "x", "match": "event.n > 5"})})
+    assert "did not match" not in mill.why(run)
+    for n, name in enumerate("xxy"):
+        mill.client.signal(name, {"n": n})
+        mill.later()
+    assert '(2 did not match, the last at 2026-03-01T12:00:01Z: {"n":1})' in mill.why(run)
+
+
 def test_items_wait_each_for_its_own_and_a_map_for_all(mill: Mill) -> None:
     tasks = {
         name: call(for_each=[1, 2], awaits={"dataset": path}, args=GOT)

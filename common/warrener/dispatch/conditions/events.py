@@ -8,12 +8,13 @@ from functools import partial
 from warrener.dispatch.conditions.findings import Fields, Inquiry, WaitFinding, some_of
 from warrener.dispatch.topics import topic
 from warrener.store.dispatch import ANY, EntryRow, WaitRow, WakeReason
-from warrener.values.zones import SECOND
+from warrener.values.zones import SECOND, stamp
 from warrener.workflows.data.filling import placed
 from warrener.workflows.templates.filters import Budget
 from warrener.workflows.templates.templates import truth
 
 _AT_ONCE = 200
+_SHOWN = 100
 _AN_EVENT, _A_CHARACTER = 20_000, 50
 
 
@@ -25,12 +26,16 @@ def look_at_events(inquiry: Inquiry, wait: WaitRow, asked: Fields, progress: Fie
     journal, topics = inquiry.journal, {topic("event", wait.project, name): name for name in asked["event"]}
     needed, found = asked.get("first", len(topics)), [*progress.get("found", ())]
     began = progress.get("began", journal.offset)
+    unmatched, last = progress.get("unmatched", (0, ""))
     entries, after = _next_entries(inquiry, wait, asked, progress.get("after"), began)
     for entry in entries:
         is_new = len(topics) == 1 or all(name != topics[entry.topic] for _, name in found)
-        if is_new and entry.offset not in progress["taken"] and _matches(inquiry, asked, entry):
+        is_free = is_new and entry.offset not in progress["taken"]
+        if is_free and _matches(inquiry, asked, entry):
             found.append([entry.offset, topics[entry.topic]])
             progress = {**progress, "events": [*progress.get("events", ()), json.loads(entry.body)]}
+        elif is_free:
+            unmatched, last = unmatched + 1, _excerpt(entry)
         if len(found) == needed or journal.is_long:
             after = entry.offset
             break
@@ -43,9 +48,10 @@ def look_at_events(inquiry: Inquiry, wait: WaitRow, asked: Fields, progress: Fie
         )
     missing = [name for name in asked["event"] if len(topics) == 1 or all(name != its for _, its in found)]
     says = f"the event {some_of(missing)}{key}" + (f" for which {asked['match']}" if "match" in asked else "")
+    says += f" ({len(found)} of {needed} have come)" * (needed > 1)
     return WaitFinding(
-        None, says + f" ({len(found)} of {needed} have come)" * (needed > 1), None,
-        {"began": began, "after": after, "found": found, "events": events},
+        None, says + f" ({unmatched:,} did not match, the last {last})" * bool(unmatched), None,
+        {"began": began, "after": after, "found": found, "events": events, "unmatched": [unmatched, last]},
         [(name, asked.get("key", ANY)) for name in topics],
         journal.now if after < journal.offset else None,
     )  # fmt: skip
@@ -76,3 +82,7 @@ def _matches(inquiry: Inquiry, asked: Fields, entry: EntryRow) -> bool:
         return True
     with placed(f"awaits, match, for the event {entry.offset}"), inquiry.journal.effort() as work:
         return truth(asked["match"], {**asked["known"], "event": json.loads(entry.body)}, Budget(work=work))
+
+
+def _excerpt(entry: EntryRow) -> str:
+    return f"at {stamp(entry.at.replace(microsecond=0))}: {entry.body[:_SHOWN]}{'…' * (len(entry.body) > _SHOWN)}"
