@@ -113,19 +113,12 @@ def import_(
     from .executions import read_execution_file
     from .foreign import read_oozie
 
-    _check_options(
-        ("--watch and --key go with --submit", not submit and (watch or key is not None)),
-        ("--json goes with --check and --submit; a workflow is written as YAML", as_json and not (check or submit)),
-        (
-            "--submit and --output: choose one; a written workflow can be submitted with `warrener submit`",
-            submit and output is not None,
-        ),
-    )
-    source = source or _source_of(file)
-    _check_options(("--property is for files of Oozie", bool(properties) and source is not ForeignSystem.OOZIE))
+    source, submission = source or _source_of(file), SubmitOptions(key, watch, as_json)
+    _check_destination(submission, output, submit=submit, check=check)
     _check_source(
-        source, is_slowed=real or time_scale != 1, is_of_dags=bool(rescue or rescue_of), is_read=check or folder
-    )
+        source, properties, is_slowed=real or time_scale != 1, is_of_dags=bool(rescue or rescue_of),
+        is_read=check or folder,
+    )  # fmt: skip
     if source is ForeignSystem.WFFORMAT:
         made: Made = read_execution_file(file, time_scale, real=real, name=name)
     else:
@@ -142,7 +135,7 @@ def import_(
             _write_bundle(foreign, foreign.imported.bundle, output)
             return
         made = foreign
-    _hand_on(made, file, output, SubmitOptions(key, watch, as_json) if submit else None)
+    _hand_on(made, file, output, submission if submit else None)
 
 
 def _source_of(file: str) -> ForeignSystem:
@@ -152,11 +145,27 @@ def _source_of(file: str) -> ForeignSystem:
     return ForeignSystem.OOZIE if name.endswith(".xml") else ForeignSystem.WFFORMAT
 
 
-def _check_source(source: ForeignSystem, *, is_slowed: bool, is_of_dags: bool, is_read: object) -> None:
+def _check_destination(submission: SubmitOptions, output: Path | None, *, submit: bool, check: bool) -> None:
+    """Refuse options that disagree on where the workflow goes."""
+    key, watch, as_json = submission
+    _check_options(
+        ("--watch and --key go with --submit", not submit and (watch or key is not None)),
+        ("--json goes with --check and --submit; a workflow is written as YAML", as_json and not (check or submit)),
+        (
+            "--submit and --output: choose one; a written workflow can be submitted with `warrener submit`",
+            submit and output is not None,
+        ),
+    )
+
+
+def _check_source(
+    source: ForeignSystem, properties: list[str] | None, *, is_slowed: bool, is_of_dags: bool, is_read: object
+) -> None:
     """Refuse options that do not go with the file of a system."""
     is_execution = source is ForeignSystem.WFFORMAT
     says = "--check, --folder, --rescue and --rescue-of are for DAGs, and the first two for workflows of Oozie"
     _check_options(
+        ("--property is for files of Oozie", bool(properties) and source is not ForeignSystem.OOZIE),
         ("--time-scale and --real are for executions: a workflow has no run times", is_slowed and not is_execution),
         (f"{says}; write --from dagman or --from oozie if this is one", is_execution and bool(is_of_dags or is_read)),
         ("--rescue and --rescue-of are for DAGs", source is ForeignSystem.OOZIE and is_of_dags),
