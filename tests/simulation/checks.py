@@ -278,7 +278,7 @@ class Checks:
         if fate == "run" and chained in ("void", "broken") and has_looked:
             fate = "skip" if chained == "void" else "fail"
         allowed = {State.UPSTREAM_FAILED: "fail", State.SKIPPED: "skip" if task.cause in ("case", "need") else "run"}
-        if fate != allowed.get(task.state, "run"):
+        if fate != ("run" if task.cause == "awaits" else allowed.get(task.state, "run")):
             self._violate(f"the task {name} is {task.state} ({task.cause}), and its needs ({join}) say: {fate} {edges}")
 
     # ── the end ──────────────────────────────────────────────────────────────────────────────────────────────

@@ -205,6 +205,9 @@ class Client:
     async def deploy(self, seed: int) -> None:
         await self._write(lambda tx: schedule.deploy(seed, self._shards, tx))
 
+    async def complete(self, tokens: list[str]) -> None:
+        await outside.complete(self._gateway, self._rng, tokens)
+
     async def feed(self) -> None:
         await outside.feed(self._gateway, self._rng)
 

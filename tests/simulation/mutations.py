@@ -10,6 +10,9 @@ from typing import Any
 from simulation.broker import SimSubscription
 from simulation.loop import LIFE
 from warrener.dispatch import memos
+from warrener.dispatch.conditions import windows
+from warrener.dispatch.consuming import consumption
+from warrener.dispatch.consuming.gatherings import Gatherings
 from warrener.dispatch.journal import Journal
 from warrener.errors import StoreUnavailable
 from warrener.messages.reports import Reports
@@ -17,6 +20,7 @@ from warrener.states import HELD, Move, State
 from warrener.worker import endings
 from warrener.worker.owners.leases import Leases
 from warrener.workflows.throttles import Throttle
+from warrener_services.gateway.data import callbacks
 from warrener_services.scheduler import engine
 from warrener_services.scheduler.acts import claims, heartbeats, reports
 from warrener_services.scheduler.acts.dispatch import waiting
@@ -200,6 +204,39 @@ def _drop_watched_events() -> Sequence[Patch]:
     return [(memos, "keep_events", lambda journal, name, lines: right(journal, name, lines[:3]))]
 
 
+def _take_the_retracted() -> Sequence[Patch]:
+    """Let triggers take a version in any state."""
+    return [(consumption, "grade", lambda state: 1)]
+
+
+def _wait_for_no_silence() -> Sequence[Patch]:
+    """Let a gathering go on at its beginning."""
+    right = Gatherings.hold
+
+    def hold(held: Gatherings, key: str, offsets: Sequence[int], at: Any, due_at: Any, *size: int) -> None:
+        right(held, key, offsets, at, due_at and min(at, due_at), *size)
+
+    return [(Gatherings, "hold", hold)]
+
+
+def _meet_every_window() -> Sequence[Patch]:
+    """Judge a window without its members."""
+    right = windows._judge
+    return [(windows, "_judge", lambda asked, standing: right(asked, {}))]
+
+
+def _hear_no_answer() -> Sequence[Patch]:
+    """Keep an answer, and wake no wait for it."""
+    right = callbacks._keep
+
+    def keep(token: str, body: str, journal: Journal) -> Any:
+        view = right(token, body, journal)
+        journal.news.clear()
+        return view
+
+    return [(callbacks, "_keep", keep)]
+
+
 MUTATIONS: dict[str, Callable[[], Sequence[Patch]]] = {
     "grant-twice": _grant_twice,
     "apply-late-reports": _apply_late_reports,
@@ -221,6 +258,10 @@ MUTATIONS: dict[str, Callable[[], Sequence[Patch]]] = {
     "let-all-lead": _let_all_lead,
     "wake-no-wait": _wake_no_wait,
     "drop-watched-events": _drop_watched_events,
+    "take-the-retracted": _take_the_retracted,
+    "wait-for-no-silence": _wait_for_no_silence,
+    "meet-every-window": _meet_every_window,
+    "hear-no-answer": _hear_no_answer,
 }
 
 

@@ -17,6 +17,7 @@ from warrener.workflows.time.reading import rule_text
 
 _START = BEGIN + timedelta(seconds=START_S - 1)  # a multiple of the step
 _NAME, _STEP, _FIRES = "default/timed", timedelta(seconds=9), 5
+_AFTER_THE_LAST = {"awaits": [{"workflow": "self", "runs": f"SECOND-{_STEP.seconds}..SECOND-{_STEP.seconds}"}]}
 _NEVER = {
     "a logical time has two runs": "runs WHERE origin NOT NULL GROUP BY logical_time HAVING count(*) > 1",
     "a run has no fire": "runs WHERE origin NOT NULL AND id NOT IN (SELECT run FROM fires WHERE run NOT NULL)",
@@ -26,6 +27,12 @@ _NEVER = {
     "fires are missing": f"schedules WHERE (SELECT count(*) FROM fires WHERE origin = '') != {_FIRES}",
     "a backfill is not done": "backfills WHERE finished_at IS NULL OR started + existing != total",
     "a stir is left": "stirs",
+    "a task has begun, and the run in its window did not succeed": f"""tasks t JOIN runs r ON r.id = t.run
+        JOIN runs awaited ON awaited.logical_time = r.logical_time - {_STEP.seconds}e6
+        WHERE t.section LIKE '%SECOND-%' AND t.attempt > 0 AND awaited.state != 'succeeded'""",
+    "a window has failed without a failed run": f"""tasks t JOIN runs r ON r.id = t.run
+        WHERE t.state = 'upstream_failed' AND r.origin NOT NULL AND r.logical_time - {_STEP.seconds}e6 NOT IN
+        (SELECT logical_time FROM runs WHERE origin NOT NULL AND state IN ('failed', 'cancelled'))""",
 }
 
 
@@ -38,6 +45,10 @@ def deploy(seed: int, shards: int, tx: Transaction) -> None:
         "overlap": rng.choice(("queue", "skip", "replace_waiting", "cancel_running", "allow")),
     }  # fmt: skip
     top = {"workflow": "timed", "schedule": schedule, **rng.choice(({}, {"concurrency": {"key": "timed"}}))}
+    if schedule["overlap"] == "queue":
+        schedule |= rng.choice(({}, {"order": "newest_first"}, {"misfire": "all", "max_waiting": 1}))
+    if "concurrency" not in top and "order" not in schedule:  # else a run may hold the place of the one that it awaits
+        top |= rng.choice(({}, _AFTER_THE_LAST, _AFTER_THE_LAST))
     definition = Definition.parse(
         {**top, "params": {"p": 0}, "tasks": {"t0": {"call": {"function": "app.f"}, "retry": 0}}}
     )

@@ -61,6 +61,8 @@ class Ledger:
         self.outputs: dict[AttemptRef, list[Any]] = {}
         self.results: list[Any] = []
         """The outputs that the cache may have."""
+        self.tokens: list[str] = []
+        """Those of deferred tasks that have no answer yet."""
         self.numbers = 0
         self.on_order: Callable[[Order], None] = lambda order: None
         """Hears of each order whose work begins."""
@@ -94,6 +96,10 @@ class Ledger:
         self.numbers += 1
         if "read" in order.body:
             return page_for(order)
+        if token := order.body.get("args", {}).get("token"):
+            self.tokens.append(token)
+            self.outputs[order.ref] = [token]  # the task may succeed only with its answer
+            return {"deferred": True}
         output: dict[str, Any] = {"attempt": str(order.ref), "v": self.numbers}
         if "adds" in order.body.get("args", ()):
             names = ("a", "ab", "b", "")[self.numbers % 4]

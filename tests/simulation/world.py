@@ -172,8 +172,9 @@ class World:
         for program in self.programs:
             self._start(program)
         client = self._admin = self._client()
-        listening = asyncio.ensure_future(client.listen())
-        answering = asyncio.ensure_future(client.answer())
+        beside = [asyncio.ensure_future(client.listen()), asyncio.ensure_future(client.answer())]
+        if self.checks.data:
+            beside.append(asyncio.ensure_future(client.complete(self.ledger.tokens)))
         self._plan_work(client)
         gossip = asyncio.ensure_future(self._gossip())
         self.loop.on_step = self._nemesis
@@ -193,10 +194,9 @@ class World:
         if data := self.checks.data:
             await self._until("the data are wrong", FINAL_WITHIN_S, lambda: self._ensure_final(client) or data.faults())
         await self._until("left over", QUIET_WITHIN_S, self._left_over)
-        gossip.cancel()
-        listening.cancel()
-        answering.cancel()
-        await asyncio.wait([gossip, listening, answering])
+        for task in (gossip, *beside):
+            task.cancel()
+        await asyncio.wait([gossip, *beside])
 
     async def _until(self, what: str, within_s: float, remaining: Callable[[], Any]) -> None:
         until_s = self.loop.now_s + within_s

@@ -7,7 +7,7 @@ import sqlite3
 from collections import Counter
 from typing import Any
 
-from simulation.data.outside import OUTCOMES, RAW, WATCHER
+from simulation.data.outside import OUTCOMES, RAW, SILENCE_S, WATCHER
 from simulation.loop import SimLoop
 from simulation.store import BEGIN
 from warrener.states import FINAL
@@ -16,6 +16,7 @@ _CLOCKS_APART_S = 6
 _MET = {
     "data": "versions v WHERE v.topic || '/' || v.partition = 'data:default/' || (conditions ->> '$[0].dataset[0]')",
     "event": "entries e WHERE e.topic = 'event:default/bell' AND e.key = conditions ->> '$[0].key'",
+    "answer": "entries e WHERE conditions ->> '$[0].sort' = 'answer' AND e.key = conditions ->> '$[0].key'",
     "turn at the cache": """journal WHERE name LIKE '%/cache'
         AND conditions ->> '$[0].key' NOT IN (SELECT key FROM results WHERE output IS NULL)""",
 }
@@ -26,10 +27,18 @@ _NEVER = {
     "a run goes on": "runs WHERE finished_at IS NULL",
     "an announcement is undecided": """versions v JOIN links l ON l.topic = v.topic AND role = 'consumes'
         WHERE (l.name NOT LIKE '%latest' OR v.partition = '0') AND (l.name, v.offset) NOT IN
-        (SELECT consumer, offset FROM uptakes WHERE run IN (SELECT id FROM runs) OR outcome = 'superseded')""",
+        (SELECT consumer, offset FROM uptakes WHERE run IN (SELECT id FROM runs) OR outcome = 'superseded'
+        OR (outcome = 'withdrawn' AND v.state = 'retracted'))""",
     "the newest announcement has no run": """uptakes WHERE run IS NULL
         AND offset = (SELECT max(offset) FROM versions WHERE topic LIKE '%made' AND partition = '0')""",
-    "a triggered run has no announcement": """runs WHERE workflow IN ('each', 'batch', 'latest')
+    "a debounce has not waited for the silence": f"""uptakes u JOIN runs r ON r.id = u.run
+        WHERE r.workflow = 'calm' AND r.accepted_at < u.at + {SILENCE_S}e6""",
+    "a debounce has dropped the last announcement": """uptakes WHERE outcome = 'superseded'
+        AND offset = (SELECT max(offset) FROM versions WHERE topic LIKE '%drafts')""",
+    "a run has taken a retracted version": """reads r JOIN versions v USING (offset)
+        JOIN entries e ON e.topic = v.topic AND e.key = v.partition
+        WHERE v.state = 'retracted' AND e.offset > v.offset AND e.offset <= r.since""",
+    "a triggered run has no announcement": """runs WHERE workflow IN ('each', 'batch', 'latest', 'calm')
         AND id NOT IN (SELECT run FROM uptakes WHERE run NOT NULL)""",
 }
 _ENDS = """SELECT id, NULL, state FROM runs WHERE finished_at NOT NULL
@@ -91,7 +100,8 @@ class DataChecks:
         # A task that is reopened may end again within one commit.
         found += [f"the subscription repeats {end}" for end in told - self._ends if end[0] not in self._reopened]
         versions = sorted(one["offset"] for one in events if one["about"] == "data")
-        if versions != self._sorted("SELECT offset FROM versions"):
+        retractions = "SELECT offset FROM versions WHERE state = 'retracted'"
+        if versions != self._sorted(f"SELECT offset FROM versions UNION ALL {retractions}"):
             found.append(f"the subscription has the versions {versions}, and the store others")
         return found
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from random import Random
 from typing import Any
@@ -11,8 +12,10 @@ from typing import Any
 from simulation.store import BEGIN
 from warrener.client.views.data import (
     AnnouncementsAsked,
+    CallbackAsked,
     DeadLettersAsked,
     InvalidationAsked,
+    RetractionAsked,
     SourcesAsked,
     SubscriptionAsked,
 )
@@ -25,16 +28,19 @@ from warrener.values.json_text import compact
 from warrener.workflows.data.consumers import checked_sources
 from warrener.workflows.definition import Definition
 from warrener.workflows.submission import definition_row
-from warrener_services.gateway.data import consumers, ingesting, watching
+from warrener_services.gateway.data import callbacks, consumers, ingesting, watching
 from warrener_services.gateway.gateway import Gateway
 from warrener_services.gateway.routes.data import cache, datasets, events
 
 WATCHER = "watch:default/all"
 _CALL = {"call": {"function": "app.f"}}
+SILENCE_S = 20
+_DEFERS = {"call": {"function": "app.f", "args": {"token": "{{ defer_token }}"}}, "defer": {"timeout": "1d"}}
 _TRIGGERS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "each": ({"datasets": ["raw/*"]}, {**_CALL, "produces": ["made/0"]}),
     "batch": ({"datasets": ["raw/*"], "consume": "batch", "batch": {"max": 2, "wait": "9s"}}, _CALL),
     "latest": ({"datasets": ["made/0"], "consume": "latest"}, _CALL),
+    "calm": ({"datasets": ["drafts/*"], "debounce": {"wait": SILENCE_S, "max_wait": "1h"}}, _DEFERS),
 }
 _SOURCES = {
     "feed": {"filter": "event.n >= 0", "key": "event.n", "map": {"announce": "raw/{{ event.n }}"}},
@@ -61,19 +67,18 @@ def set_up(tx: Transaction) -> None:
 
 
 async def feed(gateway: Gateway, rng: Random) -> None:
-    """Send events, announce, pause a trigger and empty the cache; repeat each request until it is answered."""
+    """Send events, announce, retract, pause a trigger and empty the cache."""
 
     async def in_turn(*requests: Callable[[], Awaitable[object]]) -> None:
         for request in requests:
             await asyncio.sleep(rng.uniform(0, 50))
-            while True:
-                try:
-                    await request()
-                    break
-                except Unavailable:
-                    await asyncio.sleep(1)
+            await _insist(request)
 
-    announced = AnnouncementsAsked(announcements=[{"dataset": "raw/2", "key": "once"}], by="tester")
+    def announce(path: str) -> Callable[[], Awaitable[object]]:
+        asked = AnnouncementsAsked(announcements=[{"dataset": path, "key": path}], by="tester")
+        return partial(datasets.announce, asked, "default", gateway)
+
+    retract = partial(datasets.retract, RetractionAsked(dataset="drafts/2", by="tester"), "default", gateway)
     steer = partial(events.steer_consumer, "trigger", rng.choice([*_TRIGGERS]), project="default", gateway=gateway)
     await asyncio.gather(
         *(
@@ -81,10 +86,30 @@ async def feed(gateway: Gateway, rng: Random) -> None:
             for source, numbers in EVENTS.items()
             for place, n in enumerate(numbers)
         ),
-        in_turn(partial(datasets.announce, announced, "default", gateway)),
+        *(in_turn(announce(path)) for path in ("raw/2", "drafts/0", "drafts/1")),
+        in_turn(announce("drafts/2"), retract),
         in_turn(*(partial(steer, what, DeadLettersAsked(by="tester")) for what in ("pause", "resume"))),
         in_turn(*[partial(cache.invalidate, InvalidationAsked(older_than_s=0), "default", gateway)] * rng.randrange(3)),
     )
+
+
+async def complete(gateway: Gateway, rng: Random, tokens: list[str]) -> None:
+    """Answer each deferred task with its token, sometimes before its report; a second answer must not count."""
+    while True:
+        await asyncio.sleep(rng.uniform(0, 4))
+        while tokens:
+            token = tokens.pop(0)
+            for output in (token, "a second answer"):
+                await _insist(partial(callbacks.answer, gateway, token, CallbackAsked(output=output)))
+
+
+async def _insist(request: Callable[[], Awaitable[object]]) -> None:
+    """Repeat a request until it is answered."""
+    while True:
+        with suppress(Unavailable):
+            await request()
+            return
+        await asyncio.sleep(1)
 
 
 def _event(place: int, n: int | None) -> ingesting.RawEvent:
