@@ -69,6 +69,15 @@ def test_a_source_that_is_behind_refuses_its_own_events_only(mill: Mill) -> None
     assert mill.take_order().body["args"] == {"x": 4}
 
 
+def test_a_task_with_a_damaged_policy_leaves_its_wait_and_its_promise(mill: Mill) -> None:
+    run = mill.begin({"a": call(awaits={"dataset": "a"}, produces=["b"])})
+    mill.do(lambda tx: tx._connection.exec_driver_sql("UPDATE tasks SET policy = 'broken'"))
+    mill.crash()
+    mill.wish(run, "cancel")
+    assert mill.task(run).state == "cancelled"
+    assert mill.do(lambda tx: tx._connection.exec_driver_sql("SELECT * FROM interests").all()) == []
+
+
 def test_a_damaged_row_of_the_dispatcher_stops_no_other() -> None:
     mill = Mill()
     source(mill)

@@ -138,6 +138,14 @@ def is_said(policy: str, word: _Word) -> bool:
         return False
 
 
+def may_be_dispatched(policy: str) -> bool:
+    """Tell whether the dispatcher may know a task. A damaged `policy` column cannot rule that out."""
+    try:
+        return "dispatched" in policy or policy_of(policy).dispatched
+    except ValueError:
+        return True
+
+
 @lru_cache(maxsize=4096)
 def policy_of(text: str) -> Policy:
     """Return the policy of a task's `policy` column."""

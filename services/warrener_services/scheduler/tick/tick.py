@@ -32,7 +32,7 @@ from warrener.store.maps import MapRow
 from warrener.store.runs import RunRow
 from warrener.store.tasks import AttemptRow, Need, TaskChange, TaskRow, UsageRow
 from warrener.workflows.ends import ends_of
-from warrener.workflows.fields.policy import is_said, policy_of
+from warrener.workflows.fields.policy import is_said, may_be_dispatched, policy_of
 from warrener.workflows.packed import Ends
 from warrener.workflows.planning import Plan
 from warrener.workflows.templates.filters import Effort
@@ -159,7 +159,7 @@ class Tick:
                 row.excused = True
             self.finished.append(row)
             self.ended[row.ref] = row
-            if "dispatched" in row.policy:  # also if the row is damaged: it may lead others
+            if may_be_dispatched(row.policy):  # also if the row is damaged: it may lead others
                 self.memo(About.LEFT, task_name(row.ref))
             self.book.deaths.pop(row.ref, None)
             self.book.silences.pop(row.ref, None)
