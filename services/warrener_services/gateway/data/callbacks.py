@@ -7,17 +7,9 @@ import re
 from contextlib import suppress
 from functools import partial
 
-from warrener.client.views.data import (
-    CallbackAsked,
-    CallbackView,
-)
+from warrener.client.views.data import CallbackAsked, CallbackView
 from warrener.dispatch.journal import Journal
-from warrener.dispatch.topics import (
-    ANSWER,
-    answers_topic,
-    short_digest,
-    task_name,
-)
+from warrener.dispatch.topics import ANSWER, answers_topic, short_digest, task_name
 from warrener.errors import InvalidWorkflow, NotFound, Refused
 from warrener.ids import RunId, TaskRef
 from warrener.kinds import MAX_OUTPUT_BYTES

@@ -18,18 +18,10 @@ from warrener.client.views.data import (
 from warrener.dispatch.consuming.consumption import dead_letters
 from warrener.dispatch.journal import Journal
 from warrener.dispatch.links import link_source
-from warrener.dispatch.topics import (
-    name_in,
-    source_topic,
-    topic,
-)
+from warrener.dispatch.topics import name_in, source_topic, topic
 from warrener.errors import Conflict, NotFound
 from warrener.store import Transaction
-from warrener.store.dispatch import (
-    ConsumerRow,
-    DispatchRows,
-    Uptake,
-)
+from warrener.store.dispatch import ConsumerRow, DispatchRows, Uptake
 from warrener.store.schedules import schedule_name
 from warrener.values.bounds import MANY, storable
 from warrener.values.json_text import Json

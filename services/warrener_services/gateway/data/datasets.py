@@ -7,24 +7,12 @@ from collections.abc import Iterable, Sequence
 from datetime import datetime
 
 from warrener.client.views import LIMIT
-from warrener.client.views.data import (
-    DatasetDetail,
-    DatasetView,
-    Lineage,
-    PartitionView,
-)
+from warrener.client.views.data import DatasetDetail, DatasetView, Lineage, PartitionView
 from warrener.dispatch.datasets import path_of
-from warrener.dispatch.topics import (
-    name_in,
-    place_of,
-)
+from warrener.dispatch.topics import name_in, place_of
 from warrener.errors import NotFound
 from warrener.rules.data.partitions import fits
-from warrener.store.dispatch import (
-    DatasetRow,
-    DispatchRows,
-    VersionRow,
-)
+from warrener.store.dispatch import DatasetRow, DispatchRows, VersionRow
 from warrener.values.json_text import Json
 from warrener.values.problems import meant
 

@@ -8,9 +8,7 @@ from contextlib import suppress
 from functools import partial
 
 from warrener.dispatch.subscriptions import MOST_SUBSCRIPTIONS
-from warrener.dispatch.topics import (
-    name_in,
-)
+from warrener.dispatch.topics import name_in
 from warrener.errors import Unavailable
 from warrener.runtime.restarts import lasting
 from warrener.store import Transaction

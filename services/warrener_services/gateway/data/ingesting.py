@@ -15,16 +15,10 @@ from typing import NamedTuple
 import structlog
 
 from warrener.broker import Delivery
-from warrener.client.views.data import (
-    StoredEvents,
-)
+from warrener.client.views.data import StoredEvents
 from warrener.dispatch.consuming.arrivals import event_body
 from warrener.dispatch.journal import Journal
-from warrener.dispatch.topics import (
-    name_in,
-    short_digest,
-    source_topic,
-)
+from warrener.dispatch.topics import name_in, short_digest, source_topic
 from warrener.errors import Forged, NotFound, Overloaded, Refused, Unavailable
 from warrener.messages.topology import ingest
 from warrener.runtime.listening import listen

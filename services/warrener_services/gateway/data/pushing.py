@@ -12,17 +12,13 @@ from functools import partial
 
 from warrener.broker import Message
 from warrener.dispatch.journal import Journal
-from warrener.dispatch.topics import (
-    name_in,
-)
+from warrener.dispatch.topics import name_in
 from warrener.errors import Conflict, NotFound, Refused, TaskFailed, Unavailable
 from warrener.ids import new_token
 from warrener.messages.topology import EVENTS, watch
 from warrener.rules.alerts import Alert, AlertKind, one_line
 from warrener.store import Transaction
-from warrener.store.dispatch import (
-    SubscriptionRow,
-)
+from warrener.store.dispatch import SubscriptionRow
 from warrener.transfers.requests import GuardedHttp
 from warrener_services.gateway.gateway import Gateway
 

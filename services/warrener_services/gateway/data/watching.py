@@ -7,21 +7,12 @@ import json
 from collections.abc import AsyncIterator
 from contextlib import suppress
 
-from warrener.client.views.data import (
-    SubscriptionAsked,
-    SubscriptionView,
-    WatchedPage,
-)
+from warrener.client.views.data import SubscriptionAsked, SubscriptionView, WatchedPage
 from warrener.dispatch.journal import Journal
 from warrener.dispatch.subscriptions import MOST_SUBSCRIPTIONS
-from warrener.dispatch.topics import (
-    name_in,
-)
+from warrener.dispatch.topics import name_in
 from warrener.errors import Conflict, NotFound, Overloaded, Refused, Unavailable
-from warrener.store.dispatch import (
-    DispatchRows,
-    SubscriptionRow,
-)
+from warrener.store.dispatch import DispatchRows, SubscriptionRow
 from warrener.values.json_text import Json, compact
 from warrener_services.gateway.gateway import Gateway
 

@@ -8,19 +8,11 @@ from typing import Annotated
 
 from fastapi import APIRouter
 
-from warrener.client.views.data import (
-    Affected,
-    CachedView,
-    CacheStats,
-    InvalidationAsked,
-)
+from warrener.client.views.data import Affected, CachedView, CacheStats, InvalidationAsked
 from warrener.dispatch import results
 from warrener.dispatch.journal import Journal
 from warrener.store import Transaction
-from warrener.store.dispatch import (
-    ResultRow,
-    TallyRow,
-)
+from warrener.store.dispatch import ResultRow, TallyRow
 from warrener.values.bounds import LARGEST, Storable
 from warrener.values.zones import SECOND
 from warrener_services.gateway.data.datasets import known_version

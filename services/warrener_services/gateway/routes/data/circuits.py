@@ -9,11 +9,7 @@ from typing import Literal
 from fastapi import APIRouter
 
 from warrener.client.views import LIMIT
-from warrener.client.views.data import (
-    Affected,
-    CircuitAsked,
-    CircuitView,
-)
+from warrener.client.views.data import Affected, CircuitAsked, CircuitView
 from warrener.dispatch.circuits import close_circuit, open_circuit
 from warrener.errors import Refused
 from warrener.rules.data.circuits import NAME

@@ -20,16 +20,11 @@ from warrener.client.views.data import (
 )
 from warrener.dispatch import datasets as versions
 from warrener.dispatch.journal import Journal
-from warrener.dispatch.topics import (
-    place_of,
-    topic,
-)
+from warrener.dispatch.topics import place_of, topic
 from warrener.errors import Conflict
 from warrener.rules.data.partitions import VersionState
 from warrener.store import Transaction
-from warrener.store.dispatch import (
-    VersionRow,
-)
+from warrener.store.dispatch import VersionRow
 from warrener.values.bounds import Count, Serial, Storable
 from warrener.workflows.data.reading import MOST_CHECKS
 from warrener_services.gateway.data import datasets as shown

@@ -28,9 +28,7 @@ from warrener.errors import InvalidWorkflow, Refused, Unavailable
 from warrener.messages.topology import ingest as queue_of
 from warrener.messages.wire import NameText
 from warrener.store import Transaction
-from warrener.store.dispatch import (
-    Uptake,
-)
+from warrener.store.dispatch import Uptake
 from warrener.values.bounds import Serial, Storable
 from warrener.values.problems import Problem, sentences
 from warrener.workflows.data.consumers import MOST_SOURCES, checked_sources

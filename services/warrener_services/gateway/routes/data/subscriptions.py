@@ -8,16 +8,9 @@ from typing import Annotated
 from fastapi import APIRouter, Header, Query
 from fastapi.responses import StreamingResponse
 
-from warrener.client.views.data import (
-    Affected,
-    SubscriptionAsked,
-    SubscriptionView,
-    WatchedPage,
-)
+from warrener.client.views.data import Affected, SubscriptionAsked, SubscriptionView, WatchedPage
 from warrener.dispatch.subscriptions import MOST_SUBSCRIPTIONS
-from warrener.dispatch.topics import (
-    topic,
-)
+from warrener.dispatch.topics import topic
 from warrener.errors import Refused, TaskFailed
 from warrener.messages.topology import watch
 from warrener.messages.wire import NameText
