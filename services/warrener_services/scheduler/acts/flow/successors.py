@@ -109,8 +109,11 @@ def _is_heard(row: TaskRow) -> bool:
 
 
 def _hears(row: TaskRow, cancelled: TaskRow) -> bool:
-    """Tell whether a task waits for the end of a cancelled one; a damaged closing task is cancelled like any other."""
-    if cancelled.parent is not None or is_said(row.policy, "cleans"):
+    """Tell whether a task waits for the end of a cancelled one.
+
+    A damaged task may be a clean-up that the cancel has spared. A damaged closing task is cancelled like any other.
+    """
+    if cancelled.parent is not None or is_said(row.policy, "cleans") or fault_of(row) is not None:
         return True
     return is_said(row.policy, "closes") and fault_of(cancelled) is not None
 

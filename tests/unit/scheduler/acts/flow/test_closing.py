@@ -397,3 +397,15 @@ def test_a_clean_up_waits_for_items_that_are_still_being_stopped(rig: Rig, *, cr
         rig.deliver(hand.report(grant, Outcome.CANCELLED, cause=Cause.CANCELLED))
     assert (rig.states(run)["each"], rig.states(run)["last"]) == (State.CANCELLED, State.ORDERED)
     rig.check()
+
+
+def test_a_clean_up_that_is_damaged_during_a_cancel_fails_and_the_run_ends(rig: Rig) -> None:
+    rig.hire(hand := jobber("job-a"))
+    run = begin(rig, {"a": job(), "last": job(cleanup={"of": "a"})})
+    grant = rig.grant(hand, rig.take_order("a"))
+    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "cancel", rig.now)])))
+    rig.wait(seconds=1)
+    rig.do(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET policy = 'broken' WHERE n = 1"))
+    rig.deliver(hand.report(grant, Outcome.CANCELLED, cause=Cause.CANCELLED))
+    assert rig.states(run) == {"a": State.CANCELLED, "last": State.FAILED}
+    assert rig.run(run).finished_at is not None
