@@ -218,6 +218,7 @@ class Checks:
                 continue
             # Cancelling goes task by task; only a clean-up goes on then, and what follows an item.
             is_heard = own[n].cleans or need.parent is not None
+            is_heard |= own[n].closes and (run, upstream) in self._damage.tasks  # a cancel spares no damaged task
             over = need.state in FINAL and (need.state is not State.CANCELLED or is_heard)
             has_begun = need.attempt > 0 or upstream in maps
             edges[n].append(joining.edge(condition, need.state, need.case, has_begun=has_begun) if over else None)
@@ -318,6 +319,13 @@ class Checks:
         keys = [run.concurrency for run in going]
         waiting = [run for run in self._runs.values() if run.state == "accepted"]
         return {run.id for run in waiting if run.most_runs and keys.count(run.concurrency) >= run.most_runs}
+
+    def crowded_out(self) -> set[str]:
+        """Name the runs with a ready task that needs several slots, of which a damaged task may hold one."""
+        damaged = (self._tasks[key] for key in self._damage.tasks & self._tasks.keys())
+        kinds = {task.kind for task in damaged if task.state in IN_FLIGHT}
+        heavy = self._disk.connection.execute("SELECT run, kind FROM tasks WHERE state = 'ready' AND weight > 1")
+        return {run for run, kind in heavy if kind in kinds}
 
     def state_of(self, run: str) -> str | None:
         row = self._runs.get(run)

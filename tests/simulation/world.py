@@ -207,7 +207,8 @@ class World:
 
     def _unhurt(self) -> list[str]:
         """Name what is not final although no row of it is damaged."""
-        stuck = self.checks.with_those_around({*self.checks.held(), *self.checks.following(), *self.damage.runs})
+        waiting = {*self.checks.held(), *self.checks.following(), *self.checks.crowded_out()}
+        stuck = self.checks.with_those_around(waiting | self.damage.runs)
         stuck |= self.checks.queued_behind(stuck)
         return [run for run in self.checks.unfinished() if run.split()[0] not in stuck]
 
