@@ -29,3 +29,12 @@ def test_they_end_when_it_is_pushed_again_or_removed(mill: Mill, *, is_removed: 
     assert [over for _, over in mill.alerted("watcher-down")] == [False, False]
     mill.client.unsubscribe("all") if is_removed else push(mill, None)
     assert [over for _, over in mill.alerted("watcher-down")][-2:] == [True, True]
+
+
+def test_that_of_lost_events_ends_after_a_day_without_a_gateway(mill: Mill) -> None:
+    mill.client.subscribe("all", amqp=True)
+    mill.client.announce("a")
+    mill.later(hours=26)
+    push(mill, None)
+    push(mill, None)
+    assert [over for _, over in mill.alerted("watcher-down")] == [False, True]

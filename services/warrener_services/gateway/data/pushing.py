@@ -108,8 +108,10 @@ def unsubscribe(name: str, journal: Journal) -> None:
 
 
 def _end_alerts(journal: Journal, row: SubscriptionRow, says: str) -> None:
-    for episode in ("", _LOSING) if row.faults >= _ALERTED_AT else ():
-        journal.alert(_alert(row, says, episode, over=True))
+    if row.faults >= _ALERTED_AT:
+        journal.alert(_alert(row, says, over=True))
+    if 0 < row.offset <= row.dropped:  # nothing was pushed since events were dropped
+        journal.alert(_alert(row, says, _LOSING, over=True))
 
 
 def _alert(row: SubscriptionRow, says: str, episode: str = "", *, over: bool = False) -> Alert:
