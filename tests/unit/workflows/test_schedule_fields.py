@@ -79,3 +79,13 @@ def test_an_inner_workflow_has_no_schedule() -> None:
 def test_a_likely_mistake_is_warned_of(schedule: Any, says: str) -> None:
     (warning,) = schedule_of(compact({"schedule": schedule})).warnings
     assert says in warning
+
+
+def test_a_constant_format_of_date_is_refused_only_in_new_definitions() -> None:
+    def saying(text: str) -> str:
+        return compact({"workflow": "w", "tasks": {"a": {"job": {"argv": ["echo", text]}}}})
+
+    constant = saying("in {{ '2026-01-01' | date('YYYY') | lower }}")
+    with pytest.raises(InvalidWorkflow, match=r"tasks.a.job.argv\[1\]: date\('YYYY'\) would give"):
+        Definition.read(constant)
+    assert Definition.accepted(constant).name == Definition.read(saying("x | date('Y')")).name

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
+from contextlib import suppress
 
 from warrener.rules.retries import APART
-from warrener.values.json_text import Json
+from warrener.values.json_text import Json, in_letters
 from warrener.values.problems import Path, Problem
+from warrener.workflows.templates.filters import TemplateProblem
+from warrener.workflows.templates.templates import compile_template, texts
 
+_MAY_BE_CONSTANT = re.compile(r"date ?\((?![^()%]{0,100}%)")
 _NOT_OF_RUNS = {
     "adds": "a task with workflow adds nothing; let a task behind it do that",
     "abort_on": "a task with workflow has no exit code; let a task behind it abort, with on: failed",
@@ -19,6 +24,8 @@ def outdated(definition: Json) -> Iterator[Problem]:
     if not isinstance(definition, dict):
         return
     yield from _causes(definition.get("defaults"), ("defaults",))
+    if _MAY_BE_CONSTANT.search(in_letters(definition)):  # far cheaper than a walk
+        yield from _constant_dates({**definition, "workflows": None})
     tasks = definition.get("tasks")
     for name, task in tasks.items() if isinstance(tasks, dict) else ():
         yield from _causes(task, ("tasks", name))
@@ -35,3 +42,14 @@ def _causes(fields: Json, path: Path) -> Iterator[Problem]:
             if isinstance(cause, str) and cause in APART:
                 place = n if isinstance(causes, list) else cause
                 yield Problem((*path, "retry", field, place), f"'{cause}' {APART[cause]}")
+
+
+def _constant_dates(definition: Json) -> Iterator[Problem]:
+    """Yield the templates with a format of `date` that has no part of a time."""
+    advice = "write its parts with %, as date('%Y') for the year, or date('%Y-%m-%d %H:%M')"
+    for path, text in texts(definition, ()):
+        if _MAY_BE_CONSTANT.search(text):
+            with suppress(TemplateProblem):  # it is told where the template is read
+                forms = [form for form in compile_template(text).date_formats() if "%" not in form]
+                for form in forms[:1]:
+                    yield Problem(path, f"date({form!r}) would give this very text for every time; {advice}")

@@ -79,6 +79,12 @@ class Template:
     pieces: tuple[str | nodes.Expr, ...]
     asks: References
 
+    def date_formats(self) -> Iterator[str]:
+        """Yield the formats of the filter `date` that are written out."""
+        for node in nodes.Output([*self.pieces]).find_all(nodes.Filter):
+            if node.name == "date":
+                yield from (form.value for form in node.args if isinstance(form, nodes.Const))
+
     def render(self, context: Mapping[str, Json], budget: Budget) -> Json:
         """Compute the value; raises TemplateProblem."""
         if len(self.pieces) == 1:
@@ -183,12 +189,7 @@ def _check_filter(node: nodes.Filter) -> None:
     if node.kwargs or node.dyn_args or node.dyn_kwargs or len(node.args) not in FILTERS[node.name].arguments:
         raise TemplateProblem(f"the filter '{node.name}' is written {FILTERS[node.name].usage}")
     if node.name == "date" and node.args and isinstance(node.args[0], nodes.Const):
-        form = date_format(node.args[0].value)
-        if "%" not in form:
-            raise TemplateProblem(
-                f"date({form!r}) would give this very text for every time; write its parts with %,"
-                " as date('%Y') for the year, or date('%Y-%m-%d %H:%M')"
-            )
+        date_format(node.args[0].value)
 
 
 def _scan_path(node: nodes.Node, depth: int) -> References:
