@@ -1,4 +1,4 @@
-"""Templates that are valid, and probably mean another time than they give."""
+"""Definitions that are valid, and probably do something else with their schedule than their authors mean."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from collections.abc import Iterator, Mapping
 from warrener.rules.time.schedule import Schedule
 from warrener.values.json_text import Json
 from warrener.values.problems import join
+from warrener.workflows.data.awaits import SELF
+from warrener.workflows.data.links import mentions
 from warrener.workflows.templates.templates import texts
 
 # A format with Z or %z names its zone, and misleads nobody.
@@ -15,8 +17,22 @@ _DATE_IN_UTC = re.compile(r"\brun\.logical_time\s{0,20}\|\s{0,20}date\b(?!\([^)]
 
 
 def schedule_warnings(definition: Mapping[str, Json], schedule: Schedule) -> Iterator[str]:
-    """Yield the warnings of a schedule, and one for the first template that overlooks its zone."""
+    """Yield the warnings of a schedule, and those of its workflow."""
     yield from schedule.warnings
+    yield from _overlooked_zone(definition, schedule)
+    if schedule.order == "newest_first" and (why := awaiting_own_past(definition)):
+        yield f"with `order: newest_first`, {why}"
+
+
+def awaiting_own_past(definition: Mapping[str, Json]) -> str | None:
+    """Say why the runs of a workflow should start in their order; None if they need not."""
+    for one in mentions(definition, "awaits"):
+        if one.fields.get("workflow") in (SELF, definition["workflow"]):
+            return f"{join(one.path)[:200]} may wait for an older run that waits for its turn; start the oldest first"
+    return None
+
+
+def _overlooked_zone(definition: Mapping[str, Json], schedule: Schedule) -> Iterator[str]:
     places = (join(path) for path, text in texts(definition, ()) if _DATE_IN_UTC.search(text))
     if (zone := schedule.zone.key) not in ("UTC", "Etc/UTC") and (place := next(places, None)):
         yield (

@@ -19,6 +19,7 @@ from warrener.store.schedules import BackfillRow, BackfillWish
 from warrener.values.problems import printable
 from warrener.values.zones import SECOND, moment_in, stamp
 from warrener.workflows.time.reading import schedule_of
+from warrener.workflows.time.traps import awaiting_own_past
 from warrener_services.gateway.callers import Caller
 from warrener_services.gateway.gateway import Gateway
 
@@ -44,6 +45,8 @@ async def begin(gateway: Gateway, caller: Caller, name: str, asked: BackfillAske
         cursor=times[-1] + JUST if asked.newest_first else times[0] - JUST, only_failed=asked.failed,
     )  # fmt: skip
     wanted = times if asked.again else await _wanted(gateway, row, times)
+    if asked.newest_first and len(wanted) > asked.parallel and (why := awaiting_own_past(definition)):
+        raise InvalidWorkflow([f"with the newest first, {why}"])
     if asked.dry_run:
         first = sorted(wanted, reverse=asked.newest_first)[:LIMIT]
         plan = {"id": "", "state": "planned", "existing": len(times) - len(wanted), "times": first}

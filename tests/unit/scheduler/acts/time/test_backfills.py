@@ -113,3 +113,12 @@ def test_odd_ranges_start_nothing(office: Office) -> None:
             office.backfill(*ends)
     office.finish()
     assert office.fires() == []
+
+
+def test_a_workflow_that_awaits_its_own_past_is_not_filled_backwards(office: Office) -> None:
+    schedule = {"cron": "0 0 * * *", "order": "newest_first"}
+    (warning,) = office.deploy(schedule, awaits=[{"workflow": "self", "runs": "TODAY-1"}]).warnings
+    assert "awaits[0] may wait for an older run" in warning
+    with pytest.raises(InvalidWorkflow, match="start the oldest first"):
+        office.backfill("2025-01-01", "2025-01-09", parallel=2, newest_first=True)
+    assert office.backfill("2025-01-01", "2025-01-09", parallel=2).total == 9
