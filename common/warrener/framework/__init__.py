@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Annotated, ClassVar
 
@@ -19,7 +20,7 @@ from warrener.rules.data.partitions import check_path
 from warrener.settings import Settings
 from warrener.values.bounds import Sentence, Storable
 from warrener.values.json_text import Json, in_letters
-from warrener.values.problems import not_json, show
+from warrener.values.problems import join, not_json, show
 
 __all__ = ["Adapter", "Converter", "DataAnnounced", "JobEnded", "JobRequest", "LaunchedJob", "Sighting"]
 
@@ -32,10 +33,14 @@ def _line(text: str) -> str:
 
 def check_output(value: Json) -> Json:
     """Return a value that can be the output of a task; raises ValueError."""
+    size_bytes = 0
+    with suppress(RecursionError, TypeError, ValueError):  # refused below; the size is the cheaper check
+        size_bytes = len(in_letters(value).encode(errors="replace"))
+    if size_bytes > MAX_OUTPUT_BYTES:
+        advice = "send the address of larger data"
+        raise ValueError(f"it has {size_bytes:,} bytes, and {MAX_OUTPUT_BYTES:,} are kept; {advice}")
     for problem in not_json(value):
-        raise ValueError(problem.says)
-    if len(in_letters(value).encode()) > MAX_OUTPUT_BYTES:
-        raise ValueError(f"it has more than the {MAX_OUTPUT_BYTES:,} bytes that are kept")
+        raise ValueError(f"at {join(problem.path)[:200]}, {problem.says}" if problem.path else problem.says)
     return value
 
 

@@ -4,39 +4,31 @@ from __future__ import annotations
 
 import json
 import re
-from contextlib import suppress
 from functools import partial
 
 from warrener.client.views.data import CallbackAsked, CallbackView
 from warrener.dispatch.journal import Journal
 from warrener.dispatch.topics import ANSWER, answers_topic, short_digest, task_name
-from warrener.errors import InvalidWorkflow, NotFound, Refused
+from warrener.errors import NotFound, Refused
+from warrener.framework import check_output
 from warrener.ids import RunId, TaskRef
-from warrener.kinds import MAX_OUTPUT_BYTES
 from warrener.messages.keys import same_token
 from warrener.states import FINAL
 from warrener.store import Transaction
 from warrener.store.evidence import Stray
 from warrener.store.tasks import TaskRow
-from warrener.values.json_text import Json, compact, in_letters
-from warrener.values.problems import not_json, sentences
+from warrener.values.json_text import Json, compact
 from warrener_services.gateway.gateway import Gateway
 
 DEFER_TOKEN = re.compile(r"([0-9a-z]{16})\.([0-9]{1,9})\.[0-9a-f]{32}")
 
 
 def checked_json(value: Json, what: str) -> Json:
-    """Return a value that can be the output of a task; raises Refused. Its size is the cheaper check."""
-    size = 0
-    with suppress(RecursionError):  # its depth is refused below
-        size = len(in_letters(value).encode(errors="replace"))
-    if size > MAX_OUTPUT_BYTES:
-        raise Refused(
-            f"{what}: it has {size:,} bytes, and {MAX_OUTPUT_BYTES:,} are kept; send the address of larger data"
-        )
-    if problems := sentences(not_json(value, (what,))):
-        raise InvalidWorkflow(problems)
-    return value
+    """Return a value that can be the output of a task; raises Refused."""
+    try:
+        return check_output(value)
+    except ValueError as error:
+        raise Refused(f"{what}: {error}") from None
 
 
 async def check_token(gateway: Gateway, token: str) -> None:

@@ -12,8 +12,8 @@ from warrener.clock import Clock
 from warrener.dispatch.conditions.findings import WantedLook
 from warrener.dispatch.dispatcher import Dispatcher
 from warrener.errors import BrokerUnavailable, InvalidMessage, StoreUnavailable
+from warrener.framework import check_output
 from warrener.ids import new_token
-from warrener.kinds import MAX_OUTPUT_BYTES
 from warrener.lanes import Lane
 from warrener.messages.hints import Wake
 from warrener.messages.looks import LOOK_WITHIN_S, MOST_LOOKS, AskLooks, Sighting, Sightings
@@ -23,8 +23,6 @@ from warrener.runs import site_name
 from warrener.runtime.questions import first_answer
 from warrener.runtime.restarts import lasting
 from warrener.store import Store
-from warrener.values.json_text import in_letters
-from warrener.values.problems import not_json
 from warrener_services.scheduler.book.fleet.workers import KnownWorker
 from warrener_services.scheduler.engine import Engine
 from warrener_services.scheduler.tick.terms import Terms
@@ -131,5 +129,8 @@ class Dispatching:
 
 def _can_be_kept(sighting: Sighting) -> bool:
     """Tell whether the output of a sighting is within the bounds that honest workers keep."""
-    size_bytes = len(in_letters(sighting.output).encode(errors="replace"))
-    return size_bytes <= MAX_OUTPUT_BYTES and not any(not_json(sighting.output))
+    try:
+        check_output(sighting.output)
+    except ValueError:
+        return False
+    return True
