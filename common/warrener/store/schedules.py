@@ -214,7 +214,7 @@ class Fires(Protocol):
         ...
 
     def with_failures(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
-        """Return those of some logical times whose latest run has failed or was cancelled.
+        """Return those of some logical times whose runs have all ended, the last one failed or cancelled.
 
         The runs of the clock and of backfills count, until their fires are folded.
         """

@@ -68,7 +68,9 @@ class SqlFires:
     def with_failures(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
         given = Rows(self._connection.dialect.name, {"moment": BigInteger()})
         ours = fires.c.schedule == schedule, fires.c.run.is_not(None), ~fires.c.origin.startswith(HAND)
-        query = select(fires.c.logical_time, _RUN_STATE).select_from(_WITH_RUNS).order_by(fires.c.at, fires.c.run)
+        goes_on = runs.c.id.is_not(None) & runs.c.finished_at.is_(None)
+        by_end = goes_on, func.coalesce(runs.c.finished_at, fires.c.at), fires.c.run  # an older run may be retried
+        query = select(fires.c.logical_time, _RUN_STATE).select_from(_WITH_RUNS).order_by(*by_end)
         query = query.where(*ours, fires.c.logical_time.in_(select(given.table.c.moment)))
         rows = self._connection.execute(query, given.bind((to_microseconds(one),) for one in times))
         latest = {row[0]: row[1] for row in rows}

@@ -59,7 +59,7 @@ class FireLedger:
         return self.tick.tx.fires.with_runs(schedule, times) | self._started(schedule).intersection(times)
 
     def with_failures(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
-        """Return those of some logical times whose latest run has failed or was cancelled."""
+        """Return those of some logical times whose runs have all ended, the last one failed or cancelled."""
         return self.tick.tx.fires.with_failures(schedule, times) - self._started(schedule)
 
     def has_quota(self, owner: str) -> bool:

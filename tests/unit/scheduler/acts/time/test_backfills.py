@@ -122,3 +122,18 @@ def test_a_workflow_that_awaits_its_own_past_is_not_filled_backwards(office: Off
     with pytest.raises(InvalidWorkflow, match="start the oldest first"):
         office.backfill("2025-01-01", "2025-01-09", parallel=2, newest_first=True)
     assert office.backfill("2025-01-01", "2025-01-09", parallel=2).total == 9
+
+
+def test_a_time_whose_older_run_is_retried_is_not_repeated() -> None:
+    mill, day = Mill(), ("2026-01-01", "2026-01-01")
+    mill.put_up("w", {"a": call(retry=0)}, schedule="@daily")
+    for failed in (False, True):
+        mill.backfill(*day, failed=failed)
+        mill.later()
+        mill.end(cause="exit")
+        mill.later()
+    assert mill.backfill(*day, failed=True, dry_run=True).times
+    mill.wish(min(mill.fires(), key=lambda one: one.at).run, "retry")
+    assert mill.backfill(*day, failed=True, dry_run=True).times == []
+    mill.end()
+    assert mill.backfill(*day, failed=True, dry_run=True).times == []
