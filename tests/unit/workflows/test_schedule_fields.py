@@ -74,6 +74,7 @@ def test_an_inner_workflow_has_no_schedule() -> None:
         ({"cron": "0 0 */2 * *"}, "begins anew in each month"),
         ({"every": "1d"}, "23 or 25 hours"),
         ({**DAILY, "zone": "Etc/GMT-1"}, "is UTC+1"),
+        ({**DAILY, "order": "newest_first", "misfire": "all", "max_waiting": 2}, "only among the `max_waiting` oldest"),
     ],
 )
 def test_a_likely_mistake_is_warned_of(schedule: Any, says: str) -> None:

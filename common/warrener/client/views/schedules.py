@@ -79,6 +79,7 @@ class ScheduleView(View):
     next: list[ComingFire] = Field(default=[], max_length=LIMIT)
     waiting: Number = Field(default=0, description="How many fires wait for their turn.")
     overdue_since: Instant | None = Field(default=None, description="Since when it waits for a scheduler.")
+    held_back_since: Instant | None = Field(default=None, description="The oldest time that `max_waiting` holds back.")
     paused_at: Instant | None = None
     paused_for: Text = ""
 

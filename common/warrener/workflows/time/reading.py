@@ -42,6 +42,14 @@ def label_of(rule: str | None) -> str | None:
     return label
 
 
+def readable_schedule(rule: str | None) -> Schedule | None:
+    """Return the schedule of a stored rule; None without one, or for a damaged one."""
+    try:
+        return None if rule is None else schedule_of(rule)
+    except InvalidWorkflow:
+        return None
+
+
 def has_same_times(rule: str | None, other: str | None) -> bool:
     """Tell whether two rules differ only in fields that leave the logical times as they are."""
 
@@ -147,6 +155,8 @@ class _Reader:
                 self._refuse(f"`overlap: {fields.overlap}` keeps no queue; write `overlap: queue`, or a number", name)
         elif fields.max_waiting is not None and fields.misfire != "all":
             self._refuse("the fires that it holds back would be missed; write `misfire: all`", "max_waiting")
+        elif fields.max_waiting is not None and fields.order == "newest_first":
+            self._warnings.append("`order` chooses only among the `max_waiting` oldest fires; later ones are held back")
 
     def _crons(self) -> Iterator[ByCron]:
         fields = self._fields

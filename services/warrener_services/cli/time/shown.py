@@ -28,6 +28,8 @@ def outlook(view: ScheduleView) -> str:
     """Say in a sentence when a workflow runs next."""
     if view.state == "paused":
         return f"It was paused {ago(view.paused_at)} by {one_line(view.paused_for)}"
+    if view.held_back_since:
+        return f"Its fires from {wall(view.held_back_since, view.zone)} on are held back by `max_waiting`."
     if not view.next:
         return _WITHOUT_FIRES.get(view.state, _WITHOUT_FIRES["ended"]).format(view.workflow)
     return f"Its next fire is {wall(view.next[0].logical_time, view.zone)}, in {_until(view.next[0].due_at)}."
@@ -38,12 +40,18 @@ def show_schedules(views: Sequence[ScheduleView]) -> None:
     rows = [
         (
             one.workflow, str(one.version), one.state + f", {one.waiting:,} waiting" * bool(one.waiting), _when(one),
-            wall(one.next[0].logical_time, one.zone) if one.next and one.state == "active" else "",
+            _next(one),
         )
         for one in views
     ]  # fmt: skip
     show_table(("WORKFLOW", "VERSION", "STATE", "WHEN", "NEXT"), rows, right=("VERSION",))
     _warn_of_overdue(views)
+
+
+def _next(view: ScheduleView) -> str:
+    if view.held_back_since:
+        return f"{wall(view.held_back_since, view.zone)}, held back"
+    return wall(view.next[0].logical_time, view.zone) if view.next and view.state == "active" else ""
 
 
 def show_schedule(view: ScheduleDetail) -> None:

@@ -17,14 +17,12 @@ from warrener.client.views.schedules import (
     ScheduleView,
     VersionView,
 )
-from warrener.errors import InvalidWorkflow
 from warrener.rules.time.days import Direction
 from warrener.rules.time.rhythms import JUST
-from warrener.rules.time.schedule import Schedule
 from warrener.runs import FINAL, RunState
 from warrener.store import Transaction
-from warrener.store.schedules import CLOCK, HAND, BackfillRow, DeployedRow, FireRow, ScheduleRow
-from warrener.workflows.time.reading import schedule_of
+from warrener.store.schedules import CLOCK, HAND, BackfillRow, FireRow, ScheduleRow
+from warrener.workflows.time.reading import readable_schedule
 from warrener_services.gateway.shown.found import shown
 
 from .found import definition_in
@@ -40,7 +38,7 @@ def schedule_view(row: ScheduleRow, now: datetime, count: int = 1) -> ScheduleVi
         workflow=deployed.workflow, project=deployed.project, version=deployed.version, owner=deployed.owner,
         state="removed" if deployed.digest is None else "unscheduled" if deployed.rule is None else "damaged",
     )  # fmt: skip
-    if (schedule := _readable(deployed)) is None:
+    if (schedule := readable_schedule(deployed.rule)) is None:
         return view
     cursor = max(row.cursor, deployed.since)
     latest = schedule.timetable.seek(now, Direction.EARLIER)  # its jitter may still hold it back
@@ -49,11 +47,13 @@ def schedule_view(row: ScheduleRow, now: datetime, count: int = 1) -> ScheduleVi
     coming = [ComingFire(logical_time=one, due_at=schedule.due_at(row.name, one)) for one in times]
     pending = None if row.paused_at else schedule.timetable.seek(cursor)
     is_overdue = pending is not None and schedule.due_at(row.name, pending) < now - _OVERDUE
+    is_held_back = pending is not None and pending <= now and schedule.holds_back(row.waiting)
     more = {
         "state": "paused" if row.paused_at else "active" if pending or row.waiting else "ended",
         "schedule": json.loads(deployed.rule or "")["schedule"], "zone": schedule.zone.key, "next": coming,
         "waiting": row.waiting, "paused_at": row.paused_at, "paused_for": row.paused_for,
-        "overdue_since": pending if is_overdue and not schedule.holds_back(row.waiting) else None,
+        "overdue_since": pending if is_overdue and not is_held_back else None,
+        "held_back_since": pending if is_held_back else None,
     }  # fmt: skip
     return ScheduleView(**dict(view) | more)
 
@@ -70,7 +70,7 @@ def details_of(tx: Transaction, row: ScheduleRow) -> dict[str, Any]:
 
 def backfill_view(row: BackfillRow, ends: Mapping[str, int]) -> BackfillView:
     """Show a backfill; `ends` counts its runs by their states."""
-    schedule = _readable(row.deployed)
+    schedule = readable_schedule(row.deployed.rule)
     return BackfillView(
         id=row.id, workflow=row.deployed.workflow, version=row.deployed.version,
         zone="UTC" if schedule is None else schedule.zone.key,
@@ -95,10 +95,3 @@ def fire_page(tx: Transaction, name: str, before: datetime, limit: int) -> FireP
         return FireView(**fire._asdict() | {"origin": origin or f"backfill:{fire.origin}", "run_state": state})
 
     return FirePage(fires=shown(fires, view), folded=shown(days, lambda one: FoldedDayView(**one._asdict())), next=last)
-
-
-def _readable(deployed: DeployedRow) -> Schedule | None:
-    try:
-        return None if deployed.rule is None else schedule_of(deployed.rule)
-    except InvalidWorkflow:
-        return None

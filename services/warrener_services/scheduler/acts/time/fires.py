@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
+from zoneinfo import ZoneInfo
 
 from warrener.rules.alerts import Alert, AlertKind
 from warrener.rules.time.schedule import MOST_WAITING, Schedule
@@ -11,9 +12,12 @@ from warrener.runs import RunState
 from warrener.store.intents import Wish
 from warrener.store.schedules import CLOCK, DeployedRow, FireRow, ScheduleRow, new_fire
 from warrener.values.zones import stamp
+from warrener.workflows.time.reading import readable_schedule
 from warrener_services.scheduler.acts.placing.concurrency import SUPERSEDED
 
 from .ledger import AT_ONCE, LOOK_AGAIN, FireLedger
+
+_VERSIONS = 10
 
 
 class Firing:
@@ -55,12 +59,13 @@ class Firing:
     def _follow_change(self) -> None:
         """Leap to the change of the timetable. A fire of the old one that is still in time is kept."""
         row, schedule = self._row, self._schedule
-        if row.next_at is not None and row.cursor < row.next_at <= row.deployed.since:
-            fire = self._fire(row.next_at)
-            if row.paused_at is None and schedule.lateness(row.name, row.next_at, self._now) is None:
-                self._join(fire)
-            else:
-                self._ledger.skip(fire, FireReason.CHANGED, f"like all later ones until {stamp(row.deployed.since)}")
+        if (logical := _overtaken(row)) is not None:
+            is_in_time = schedule.lateness(row.name, logical, self._now) is None
+            if is_in_time and row.paused_at is None and not schedule.holds_back(self._queued):
+                self._join(self._fire(logical))
+                former = _former_schedule(self._ledger, row)
+                row.next_at = former.timetable.seek(logical) if former else None
+            _skip_overtaken(self._ledger, row, schedule.zone)
         row.cursor = row.deployed.since
 
     def _advance(self) -> datetime | None:
@@ -159,9 +164,30 @@ def wind_up(ledger: FireLedger, row: ScheduleRow) -> None:
     """Skip the waiting fires of a workflow that has no schedule any more."""
     for fire in ledger.tick.tx.fires.waiting(row.name, MOST_WAITING) if row.waiting else ():
         ledger.skip(fire, FireReason.CHANGED, "its schedule was removed")
+    if _overtaken(row) and (former := _former_schedule(ledger, row)):
+        _skip_overtaken(ledger, row, former.zone)
     if row.is_troubled:
         ledger.tick.alert(_alert(row.deployed, "was removed", over=True))
     row.waiting, row.next_at, row.is_troubled = 0, None, False
+
+
+def _overtaken(row: ScheduleRow) -> datetime | None:
+    """Return the first logical time of the former timetable that had no fire yet when the times were changed."""
+    return row.next_at if row.next_at is not None and row.cursor < row.next_at <= row.deployed.since else None
+
+
+def _skip_overtaken(ledger: FireLedger, row: ScheduleRow, zone: ZoneInfo) -> None:
+    """Leave one row for all such times."""
+    if (logical := _overtaken(row)) is not None:
+        fire = new_fire(row.deployed, logical, CLOCK, zone, ledger.tick.now)
+        ledger.skip(fire, FireReason.CHANGED, f"like all later ones until {stamp(row.deployed.since)}")
+        row.cursor = logical
+
+
+def _former_schedule(ledger: FireLedger, row: ScheduleRow) -> Schedule | None:
+    """Return the schedule that held at the cursor, if it is among the last versions."""
+    versions = ledger.tick.tx.schedules.versions(row.name, _VERSIONS)
+    return readable_schedule(next((one.rule for one in versions if one.since <= row.cursor), None))
 
 
 def _alert(deployed: DeployedRow, says: str, *, over: bool = False) -> Alert:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections import Counter
 from contextlib import suppress
 from datetime import timedelta
@@ -18,6 +19,7 @@ from rig import at_once, call
 from sampling import some
 from warrener.errors import Conflict, Fenced, InvalidWorkflow
 from warrener.values.zones import stamp
+from warrener_services.cli.time.shown import outlook
 from warrener_services.scheduler.acts.time import fires, ledger, schedules
 from warrener_services.scheduler.engine import Engine
 
@@ -294,3 +296,23 @@ def test_each_logical_time_has_one_fire_whatever_happens(seed: int, monkeypatch:
     assert sorted(one.run for one in found if one.run) == sorted(office.all_runs())
     assert {*Counter(one.logical_time for one in found if one.run).values()} <= {1}
     office.check()
+
+
+@pytest.mark.parametrize(
+    ("then", "fates"),
+    [
+        ({"cron": "0 0 * * *"}, ["started", "waiting", "waiting", "changed"]),
+        ({"cron": "0 0 * * *", "misfire": "all", "max_waiting": 1}, ["started", "waiting", "changed"]),
+        (None, ["started", "changed", "changed"]),
+    ],
+)
+def test_fires_that_are_held_back_are_shown_and_a_deploy_leaves_a_row_of_them(
+    office: Office, then: Any, fates: list[str]
+) -> None:
+    schedule = {**MINUTELY, "until": "2026-03-01T12:05Z", "misfire": "all", "max_waiting": 1}
+    office.deploy(schedule)
+    office.go_to("12:05:30")
+    assert re.search(r"from .*12:02.* on are held back", outlook(office.deploy(schedule)))
+    office.deploy(then)
+    office.go_to("12:06")
+    assert office.ledger() == [f"12:0{n} {fate}" for n, fate in enumerate(fates)]
