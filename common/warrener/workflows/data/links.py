@@ -22,6 +22,10 @@ class Mention(NamedTuple):
     def dataset(self) -> str:
         return str(self.fields.get("dataset", "")).partition("/")[0]
 
+    def is_of_own_runs(self, definition: Mapping[str, Json]) -> bool:
+        """Tell whether it is a window over the runs of the workflow that it is written in."""
+        return self.fields.get("workflow") in (SELF, definition["workflow"])
+
 
 def mentions(definition: Mapping[str, Json], field: str, path: Path = ()) -> Iterator[Mention]:
     """Yield all `awaits`, or all `produces`, of a checked definition and of the workflows within it."""
@@ -41,5 +45,5 @@ def own_loops(definition: Mapping[str, Json], trigger: Mapping[str, Json]) -> It
             loop = f"{one.dataset} → {definition['workflow']} → {one.dataset}"
             yield Problem(one.path, f"each run would start the next, in a loop: {loop}; produce another data set")
     for one in mentions(definition, "awaits"):
-        if one.fields.get("workflow") in (SELF, definition["workflow"]) and read_window(one.fields["runs"]).last > 0:
+        if one.is_of_own_runs(definition) and read_window(one.fields["runs"]).last > 0:
             yield Problem(one.path, "it can never be met: each run would wait for a later one of its own workflow")

@@ -8,7 +8,6 @@ from collections.abc import Iterator, Mapping
 from warrener.rules.time.schedule import Schedule
 from warrener.values.json_text import Json
 from warrener.values.problems import join
-from warrener.workflows.data.awaits import SELF
 from warrener.workflows.data.links import mentions
 from warrener.workflows.templates.templates import texts
 
@@ -26,8 +25,9 @@ def schedule_warnings(definition: Mapping[str, Json], schedule: Schedule) -> Ite
 
 def awaiting_own_past(definition: Mapping[str, Json]) -> str | None:
     """Say why the runs of a workflow should start in their order; None if they need not."""
+    produced = {one.dataset for one in mentions(definition, "produces")}
     for one in mentions(definition, "awaits"):
-        if one.fields.get("workflow") in (SELF, definition["workflow"]):
+        if one.is_of_own_runs(definition) or one.dataset in produced:
             return f"{join(one.path)[:200]} may wait for an older run that waits for its turn; start the oldest first"
     return None
 
