@@ -17,7 +17,7 @@ from warrener.client.requests import Ask
 from warrener.client.schedules import ScheduleQuestions
 from warrener.dispatch.dispatcher import Dispatcher
 from warrener.errors import Refused
-from warrener.ids import RunId
+from warrener.ids import RunId, shard_of
 from warrener.messages.hints import Wake
 from warrener.messages.looks import LookAt, Sighting
 from warrener.messages.orders import Order
@@ -84,6 +84,11 @@ class Mill(Office):
             elif self.engine.book.look_at > self.now:
                 return
         raise AssertionError("the dispatcher finds no rest")
+
+    def archive(self, run: RunId) -> None:
+        """Take an ended run out of the store, with the others of its shard."""
+        self.do(lambda tx: tx.past.drop(tx.past.find(shard_of(run), self.now, 100), self.now))
+        assert not self.do(lambda tx: tx.runs.load([run]))
 
     def later(self, **length: float) -> None:
         self.settle()

@@ -104,6 +104,8 @@ class FireRow(NamedTuple):
     run: RunId | None = None
     run_state: str | None = None
     """How its run had ended when it left the store."""
+    run_finished_at: datetime | None = None
+    """When that end was."""
 
 
 def new_fire(deployed: DeployedRow, logical: datetime, origin: str, zone: ZoneInfo, now: datetime) -> FireRow:
@@ -163,6 +165,10 @@ class Schedules(Protocol):
 
     def versions(self, name: str, limit: int) -> Sequence[DeployedRow]:
         """Return the newest versions."""
+        ...
+
+    def rule_at(self, name: str, moment: datetime) -> str | None:
+        """Return the newest rule among those whose times held at a moment."""
         ...
 
     def lock(self, name: str) -> None:

@@ -729,6 +729,7 @@ fires = Table(
     Column("detail", Text),
     Column("run", Text),
     Column("run_state", Text),
+    Column("run_finished_at", Moment),
     PrimaryKeyConstraint("schedule", "logical_time", "origin"),
     Index("fires_at", "at"),
     _partial("fires_waiting", IS_WAITING, "schedule", "logical_time"),

@@ -47,6 +47,13 @@ async def test_a_deployed_definition_stays_without_runs(store: Store) -> None:
     assert await store.read(lambda tx: tx.runs.short_definitions(["d", "e"])) == {"d": "{}"}
 
 
+async def test_the_rule_of_a_moment_is_that_of_its_version(store: Store) -> None:
+    second = FIRST._replace(version=2, rule="later", since=FIRST.since + DAY)
+    await store.transact(lambda tx: (tx.schedules.deploy(FIRST, 1), tx.schedules.deploy(second, 1)))
+    rules = await store.read(lambda tx: [tx.schedules.rule_at(NAME, FIRST.since + n * DAY) for n in (-1, 0, 1)])
+    assert rules == [None, FIRST.rule, "later"]
+
+
 async def test_a_backfill_knows_its_runs(store: Store) -> None:
     backfill = BackfillRow(FIRST, "b", TIMES[0], TIMES[2], 1, False, False, "batch", 2, "me", NOW, NOW)
     await store.transact(lambda tx: (tx.schedules.deploy(FIRST, 1), tx.schedules.add_backfill(backfill)))

@@ -10,7 +10,6 @@ import pytest
 from mill import Mill
 from rig import call, job, jobber
 from warrener.errors import Refused
-from warrener.ids import shard_of
 from warrener.rules.ordering import NEVER
 from warrener.rules.time.windows import read_window
 from warrener.values.zones import zone_of
@@ -83,8 +82,7 @@ def test_an_archived_run_counts_as_it_ended(mill: Mill, cause: str | None, skipp
     mill.end(**({"cause": cause} if cause else {}))
     mill.go_to("13:00")
     (fire,) = mill.client.fires("up").fires
-    mill.do(lambda tx: tx.past.drop(tx.past.find(shard_of(fire.run), mill.now, 100), mill.now))
-    assert not mill.do(lambda tx: tx.runs.load([fire.run]))
+    mill.archive(fire.run)
     assert mill.task(waiter(mill, "HOUR-1", skipped=skipped)).state == state
     assert mill.client.fires("up").fires[0].run_state == end
 

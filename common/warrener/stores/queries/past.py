@@ -113,10 +113,12 @@ class SqlPast:
     def _tell_fires(self, leaving: Collection[RunId]) -> None:
         """Keep the ends of runs with their fires: a window may reach further back than the store keeps runs."""
         among, given = one_of(self._connection, runs.c.id, leaving)
-        query = select(runs.c.id, runs.c.project, runs.c.workflow, runs.c.logical_time, runs.c.state)
+        query = select(
+            runs.c.id, runs.c.project, runs.c.workflow, runs.c.logical_time, runs.c.state, runs.c.finished_at
+        )
         ends = [
-            {"name": schedule_name(project, workflow), "time": time, "id": run, "run_state": state}
-            for run, project, workflow, time, state in self._connection.execute(query.where(among), given)
+            {"name": schedule_name(project, name), "time": time, "id": run, "run_state": state, "run_finished_at": end}
+            for run, project, name, time, state, end in self._connection.execute(query.where(among), given)
             if time is not None
         ]
         if ends:

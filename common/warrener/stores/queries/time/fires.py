@@ -69,7 +69,8 @@ class SqlFires:
         given = Rows(self._connection.dialect.name, {"moment": BigInteger()})
         ours = fires.c.schedule == schedule, fires.c.run.is_not(None), ~fires.c.origin.startswith(HAND)
         goes_on = runs.c.id.is_not(None) & runs.c.finished_at.is_(None)
-        by_end = goes_on, func.coalesce(runs.c.finished_at, fires.c.at), fires.c.run  # an older run may be retried
+        finished_at = func.coalesce(runs.c.finished_at, fires.c.run_finished_at, fires.c.at)
+        by_end = goes_on, finished_at, fires.c.run  # an older run may be retried
         query = select(fires.c.logical_time, _RUN_STATE).select_from(_WITH_RUNS).order_by(*by_end)
         query = query.where(*ours, fires.c.logical_time.in_(select(given.table.c.moment)))
         rows = self._connection.execute(query, given.bind((to_microseconds(one),) for one in times))

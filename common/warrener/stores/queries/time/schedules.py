@@ -47,6 +47,10 @@ class SqlSchedules:
         query = select(deployed).where(deployed.c.schedule == name).order_by(deployed.c.version.desc()).limit(limit)
         return [DeployedRow(*row) for row in self._connection.execute(query)]
 
+    def rule_at(self, name: str, moment: datetime) -> str | None:
+        query = select(deployed.c.rule).where(deployed.c.schedule == name, deployed.c.since <= moment)
+        return self._connection.scalars(query.order_by(deployed.c.version.desc()).limit(1)).first()
+
     def lock(self, name: str) -> None:
         self._connection.execute(select(schedules.c.name).where(schedules.c.name == name).with_for_update())
 

@@ -11,13 +11,11 @@ from warrener.rules.time.timetable import FireReason
 from warrener.runs import RunState
 from warrener.store.intents import Wish
 from warrener.store.schedules import CLOCK, DeployedRow, FireRow, ScheduleRow, new_fire
-from warrener.values.zones import stamp
+from warrener.values.zones import stamp, zone_of
 from warrener.workflows.time.reading import readable_schedule
 from warrener_services.scheduler.acts.placing.concurrency import SUPERSEDED
 
 from .ledger import AT_ONCE, LOOK_AGAIN, FireLedger
-
-_VERSIONS = 10
 
 
 class Firing:
@@ -61,10 +59,10 @@ class Firing:
         row, schedule = self._row, self._schedule
         if (logical := _overtaken(row)) is not None:
             is_in_time = schedule.lateness(row.name, logical, self._now) is None
-            if is_in_time and row.paused_at is None and not schedule.holds_back(self._queued):
+            former = _former_schedule(self._ledger, row)
+            if former and is_in_time and row.paused_at is None and not schedule.holds_back(self._queued):
                 self._join(self._fire(logical))
-                former = _former_schedule(self._ledger, row)
-                row.next_at = former.timetable.seek(logical) if former else None
+                row.next_at = former.timetable.seek(logical)
             _skip_overtaken(self._ledger, row, schedule.zone)
         row.cursor = row.deployed.since
 
@@ -164,8 +162,9 @@ def wind_up(ledger: FireLedger, row: ScheduleRow) -> None:
     """Skip the waiting fires of a workflow that has no schedule any more."""
     for fire in ledger.tick.tx.fires.waiting(row.name, MOST_WAITING) if row.waiting else ():
         ledger.skip(fire, FireReason.CHANGED, "its schedule was removed")
-    if _overtaken(row) and (former := _former_schedule(ledger, row)):
-        _skip_overtaken(ledger, row, former.zone)
+    if _overtaken(row):
+        former = _former_schedule(ledger, row)
+        _skip_overtaken(ledger, row, former.zone if former else zone_of("UTC"))
     if row.is_troubled:
         ledger.tick.alert(_alert(row.deployed, "was removed", over=True))
     row.waiting, row.next_at, row.is_troubled = 0, None, False
@@ -185,9 +184,8 @@ def _skip_overtaken(ledger: FireLedger, row: ScheduleRow, zone: ZoneInfo) -> Non
 
 
 def _former_schedule(ledger: FireLedger, row: ScheduleRow) -> Schedule | None:
-    """Return the schedule that held at the cursor, if it is among the last versions."""
-    versions = ledger.tick.tx.schedules.versions(row.name, _VERSIONS)
-    return readable_schedule(next((one.rule for one in versions if one.since <= row.cursor), None))
+    """Return the schedule that held at the cursor; None if it is damaged."""
+    return readable_schedule(ledger.tick.tx.schedules.rule_at(row.name, row.cursor))
 
 
 def _alert(deployed: DeployedRow, says: str, *, over: bool = False) -> Alert:

@@ -115,9 +115,10 @@ def test_odd_ranges_start_nothing(office: Office) -> None:
     assert office.fires() == []
 
 
-def test_a_workflow_that_awaits_its_own_past_is_not_filled_backwards(office: Office) -> None:
+@pytest.mark.parametrize("past", [{"workflow": "self", "runs": "TODAY-1"}, {"dataset": "sums"}])
+def test_a_workflow_that_awaits_its_own_past_is_not_filled_backwards(office: Office, past: dict[str, str]) -> None:
     schedule = {"cron": "0 0 * * *", "order": "newest_first"}
-    (warning,) = office.deploy(schedule, awaits=[{"workflow": "self", "runs": "TODAY-1"}]).warnings
+    (warning,) = office.deploy(schedule, awaits=[past], tasks={"a": call(produces=["sums"])}).warnings
     assert "awaits[0] may wait for an older run" in warning
     with pytest.raises(InvalidWorkflow, match="start the oldest first"):
         office.backfill("2025-01-01", "2025-01-09", parallel=2, newest_first=True)
@@ -136,4 +137,8 @@ def test_a_time_whose_older_run_is_retried_is_not_repeated() -> None:
     mill.wish(min(mill.fires(), key=lambda one: one.at).run, "retry")
     assert mill.backfill(*day, failed=True, dry_run=True).times == []
     mill.end()
+    assert mill.backfill(*day, failed=True, dry_run=True).times == []
+    mill.later()
+    for run in (one.run for one in mill.fires() if one.run):
+        mill.archive(run)
     assert mill.backfill(*day, failed=True, dry_run=True).times == []

@@ -19,7 +19,7 @@ from rig import at_once, call
 from sampling import some
 from warrener.errors import Conflict, Fenced, InvalidWorkflow
 from warrener.values.zones import stamp
-from warrener_services.cli.time.shown import outlook
+from warrener_services.cli.time.shown import outlook, show_schedules
 from warrener_services.scheduler.acts.time import fires, ledger, schedules
 from warrener_services.scheduler.engine import Engine
 
@@ -307,12 +307,31 @@ def test_each_logical_time_has_one_fire_whatever_happens(seed: int, monkeypatch:
     ],
 )
 def test_fires_that_are_held_back_are_shown_and_a_deploy_leaves_a_row_of_them(
-    office: Office, then: Any, fates: list[str]
+    office: Office, then: Any, fates: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     schedule = {**MINUTELY, "until": "2026-03-01T12:05Z", "misfire": "all", "max_waiting": 1}
     office.deploy(schedule)
     office.go_to("12:05:30")
     assert re.search(r"from .*12:02.* on are held back", outlook(office.deploy(schedule)))
+    show_schedules([office.deploy(schedule)])
+    assert "held back" in " ".join(capsys.readouterr().out.split())
     office.deploy(then)
     office.go_to("12:06")
     assert office.ledger() == [f"12:0{n} {fate}" for n, fate in enumerate(fates)]
+
+
+@pytest.mark.parametrize("then", [{"cron": "0 0 * * *", "misfire": "all"}, None])
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_dropped_fires_leave_a_row_however_many_deploys_no_scheduler_saw(
+    office: Office, then: Any, *, is_damaged: bool
+) -> None:
+    office.deploy(MINUTELY)
+    office.go_to("12:00")
+    office.now += timedelta(minutes=5)
+    for schedule in (*({"cron": f"{n} 3 * * *"} for n in range(12)), then):
+        office.deploy(schedule)
+    if is_damaged:
+        at_once(office.store.look(lambda it: it.execute(text("UPDATE deployed SET rule = '[' WHERE version = 1"))))
+    office.go_to("12:06")
+    is_kept = then and not is_damaged
+    assert office.ledger()[1:] == (["12:01 waiting", "12:02 changed"] if is_kept else ["12:01 changed"])
