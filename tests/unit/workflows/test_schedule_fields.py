@@ -90,3 +90,9 @@ def test_a_constant_format_of_date_is_refused_only_in_new_definitions() -> None:
     with pytest.raises(InvalidWorkflow, match=r"tasks.a.job.argv\[1\]: date\('YYYY'\) would give"):
         Definition.read(constant)
     assert Definition.accepted(constant).name == Definition.read(saying("x | date('Y')")).name
+
+
+def test_a_constant_format_of_date_is_refused_in_a_bare_expression() -> None:
+    task = {"job": {"argv": ["true"]}, "when": "'2026-01-01' | date('YYYY') == '2026'"}
+    with pytest.raises(InvalidWorkflow, match=r"tasks.a.when: date\('YYYY'\) would give"):
+        Definition.read(compact({"workflow": "w", "tasks": {"a": task}}))

@@ -10,9 +10,12 @@ from warrener.rules.retries import APART
 from warrener.values.json_text import Json, in_letters
 from warrener.values.problems import Path, Problem
 from warrener.workflows.templates.filters import TemplateProblem
-from warrener.workflows.templates.templates import compile_template, texts
+from warrener.workflows.templates.grammar import OPEN
+from warrener.workflows.templates.templates import compile_expression, compile_template, texts
 
-_MAY_BE_CONSTANT = re.compile(r"date ?\((?![^()%]{0,100}%)")
+_MAY_BE_CONSTANT = re.compile(r"date(?<!update) ?\((?![^()%]{0,100}%)")
+_EXPRESSIONS = frozenset({"when", "until", "match", "filter", "over", "for_each", "key"})
+"""Fields that need no braces around an expression."""
 _NOT_OF_RUNS = {
     "adds": "a task with workflow adds nothing; let a task behind it do that",
     "abort_on": "a task with workflow has no exit code; let a task behind it abort, with on: failed",
@@ -24,7 +27,7 @@ def outdated(definition: Json) -> Iterator[Problem]:
     if not isinstance(definition, dict):
         return
     yield from _causes(definition.get("defaults"), ("defaults",))
-    if _MAY_BE_CONSTANT.search(in_letters(definition)):  # far cheaper than a walk
+    if _MAY_BE_CONSTANT.search(in_letters(definition)):  # a third of a walk, and 1 % of the whole check
         yield from _constant_dates({**definition, "workflows": None})
     tasks = definition.get("tasks")
     for name, task in tasks.items() if isinstance(tasks, dict) else ():
@@ -49,7 +52,8 @@ def _constant_dates(definition: Json) -> Iterator[Problem]:
     advice = "write its parts with %, as date('%Y') for the year, or date('%Y-%m-%d %H:%M')"
     for path, text in texts(definition, ()):
         if _MAY_BE_CONSTANT.search(text):
+            compiled = compile_expression if path[-1] in _EXPRESSIONS and OPEN not in text else compile_template
             with suppress(TemplateProblem):  # it is told where the template is read
-                forms = [form for form in compile_template(text).date_formats() if "%" not in form]
+                forms = [form for form in compiled(text).date_formats() if "%" not in form]
                 for form in forms[:1]:
                     yield Problem(path, f"date({form!r}) would give this very text for every time; {advice}")
