@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter, defaultdict
+from collections.abc import Iterable
 from typing import Any
 
 import joining
@@ -19,6 +20,7 @@ from warrener.ids import AttemptRef, RunId
 from warrener.runs import COUNTS_AS_CANCELLED
 from warrener.runs import FINAL as FINAL_RUNS
 from warrener.states import FINAL, IN_FLIGHT, MOVES, Move, State
+from warrener.worker.identity import Identity
 from warrener_services.scheduler.acts.flow.successors import ASKS
 
 BY_HAND = {"v": 0}
@@ -320,12 +322,17 @@ class Checks:
         waiting = [run for run in self._runs.values() if run.state == "accepted"]
         return {run.id for run in waiting if run.most_runs and keys.count(run.concurrency) >= run.most_runs}
 
-    def crowded_out(self) -> set[str]:
-        """Name the runs with a ready task that needs several slots, of which a damaged task may hold one."""
-        damaged = (self._tasks[key] for key in self._damage.tasks & self._tasks.keys())
-        kinds = {task.kind for task in damaged if task.state in IN_FLIGHT}
-        heavy = self._disk.connection.execute("SELECT run, kind FROM tasks WHERE state = 'ready' AND weight > 1")
-        return {run for run, kind in heavy if kind in kinds}
+    def crowded_out(self, workers: Iterable[Identity]) -> set[str]:
+        """Name the runs with a ready task for whose weight damaged tasks leave no worker enough slots."""
+        weights = {(run, n): one for run, n, one in self._disk.connection.execute("SELECT run, n, weight FROM tasks")}
+        held, most_free = Counter[str | None](), Counter[str]()
+        for key in self._damage.tasks & self._tasks.keys():
+            if self._tasks[key].state in IN_FLIGHT:
+                held[self._tasks[key].worker] += weights[key]
+        for who in workers:
+            most_free[who.kind] = max(most_free[who.kind], who.slots - held[who.name])
+        ready = (task for task in self._tasks.values() if task.state == "ready")
+        return {task.run for task in ready if weights[task.run, task.n] > max(1, most_free[task.kind])}
 
     def state_of(self, run: str) -> str | None:
         row = self._runs.get(run)

@@ -130,6 +130,7 @@ class World:
         self.order_timeout_s = self.rng.choice((15.0, 60.0))
         self.deletes_queues = self.rng.random() < 0.4
         self.programs: list[Program] = []
+        self._workers: dict[str, Identity] = {}
         self.spools: dict[str, SimSpool] = {}
         self.runners: dict[str, Runners] = {}
         self.load: dict[str, float] = {}
@@ -207,7 +208,7 @@ class World:
 
     def _unhurt(self) -> list[str]:
         """Name what is not final although no row of it is damaged."""
-        waiting = {*self.checks.held(), *self.checks.following(), *self.checks.crowded_out()}
+        waiting = {*self.checks.held(), *self.checks.following(), *self.checks.crowded_out(self._workers.values())}
         stuck = self.checks.with_those_around(waiting | self.damage.runs)
         stuck |= self.checks.queued_behind(stuck)
         return [run for run in self.checks.unfinished() if run.split()[0] not in stuck]
@@ -273,6 +274,7 @@ class World:
             )
             boot = new_boot_id(program.clock.now(), rng)
             who = Identity(WorkerName(name), boot, kind, tuple(apps), place, slots, name, f"host-{name}")
+            self._workers[name] = who
             world = Around(
                 broker, _VERIFIER, program.clock, rng, self.spools[name],
                 look_at_host=lambda: Sample(self.load.get(name, 0.0), 1, 1.0),
