@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, suppress
@@ -54,9 +55,10 @@ class Campaign(Trials):
         """Return how many trials to make."""
         return self.options.trials or (short if self.options.short else full)
 
-    def mailed(self, host: str, since_s: float) -> float | None:
-        """Return how long after a moment the first mail that names a host was handed over."""
-        moments = [line["at"] for line in self.history.mails if line["at"] >= since_s and host in line["text"]]
+    def mailed(self, words: str, since_s: float) -> float | None:
+        """Return how long after a moment the first mail with some whole words was handed over."""
+        has_them = re.compile(rf"\b{re.escape(words)}\b").search
+        moments = [line["at"] for line in self.history.mails if line["at"] >= since_s and has_them(line["text"])]
         return min(moments) - since_s if moments else None
 
     async def new_work(self, since_s: float, *, kind: str = "", host: str = "") -> float | None:

@@ -14,6 +14,8 @@ from trials.servers.hosts import Host
 KNOWN_WITHIN_S, MAILED_WITHIN_S, ANEW_WITHIN_S = 15.0, 20.0, 40.0
 _OWNER_WAITS_S = 5.0
 """How much longer than a lease its owner waits."""
+_STABLE_AFTER_S = 300.0
+"""For so long after a failure, a flapping host is not yet stable."""
 _SPARED_FROM = 6
 """From this attempt on, a task may end in peace: after ten losses it would fail, as is promised."""
 
@@ -141,11 +143,17 @@ async def _judge(campaign: Campaign, losses: Sequence[_Loss]) -> None:
             took_s = loss.anew_s.get((run, task))
             campaign.figure(f"{loss.way}: placed anew, s", took_s, target=f"{run}/{task}", limit=ANEW_WITHIN_S)
         mailed_s = campaign.mailed(loss.host.name, loss.at_s)
-        if campaign.history.mails:
+        if campaign.history.mails and not _was_flapping(campaign, loss):
             campaign.figure(f"{loss.way}: mail handed over, s", mailed_s, target=loss.host.name, limit=MAILED_WITHIN_S)
         for process in await asyncio.to_thread(_alive, campaign, loss):
             campaign.wrong(f"{loss.host.name} still works on what is placed anew: {process}", "stuck")
         campaign.over(loss.way, loss.host.name, loss.trial)
+
+
+def _was_flapping(campaign: Campaign, loss: _Loss) -> bool:
+    """Tell whether the admins were told of late that the host comes and goes: then its failures get no mail."""
+    told_s = campaign.mailed(f"comes and goes: {loss.host.name}", loss.at_s - _STABLE_AFTER_S)
+    return told_s is not None and told_s < _STABLE_AFTER_S
 
 
 def _alive(campaign: Campaign, loss: _Loss) -> list[str]:
