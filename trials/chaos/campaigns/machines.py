@@ -126,6 +126,7 @@ async def _watch(campaign: Campaign, losses: Sequence[_Loss]) -> None:
 
 
 def _take_in(campaign: Campaign, loss: _Loss, states: dict[tuple[str, str, int], str]) -> None:
+    loss.held = [one for one in loss.held if states.get(one) != "succeeded"]  # it had just ended when the host went
     if loss.known_s is None and any(states.get(one, "gone") in ("unreachable", "gone") for one in loss.held):
         loss.known_s = now_s() - loss.at_s
     held = {(run, task): attempt for run, task, attempt in loss.held}
@@ -138,7 +139,8 @@ def _take_in(campaign: Campaign, loss: _Loss, states: dict[tuple[str, str, int],
 async def _judge(campaign: Campaign, losses: Sequence[_Loss]) -> None:
     for loss in losses:
         limit = KNOWN_WITHIN_S if campaign.options.serf else None
-        campaign.figure(f"{loss.way}: known, s", loss.known_s, target=loss.host.name, limit=limit)
+        if loss.held:  # the loss is seen in their states
+            campaign.figure(f"{loss.way}: known, s", loss.known_s, target=loss.host.name, limit=limit)
         for run, task, _ in loss.held:
             took_s = loss.anew_s.get((run, task))
             campaign.figure(f"{loss.way}: placed anew, s", took_s, target=f"{run}/{task}", limit=ANEW_WITHIN_S)
