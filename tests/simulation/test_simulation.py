@@ -79,6 +79,7 @@ _FOUND = {
     "a run with an undo is retried before it had tasks": 50959,
     "runs queue behind damaged ones": 50974,
     "a program crashes while another one is blocked": 51918,
+    "a task is added to an aborted run": 51232,
 }
 
 

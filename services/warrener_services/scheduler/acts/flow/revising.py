@@ -107,8 +107,9 @@ def revise(
     opened = {revision.after[name].n for name in revision.changed - begun}
     if again is not None:
         opened |= whole.from_there({*again, *(rows[name].n for name in reworked & begun if not instead)})
-    if (run.closing is None or run.finished_at) and opened - whole.closing:
-        opened |= whole.closing  # the run goes on, and ends anew
+    decided = run.outcome if again is None else None  # an abort stands as long as nothing runs again
+    if whole.closing and (run.closing is None or run.finished_at) and opened - whole.closing:
+        opened, decided = opened | whole.closing, None  # the run goes on, and ends anew
     if run.state in FINAL and not opened:
         raise Unfit("no task of it failed, or has another form")
     refuse_busy(whole.at_work(opened))
@@ -127,6 +128,7 @@ def revise(
     gone = [rows[name] for name in revision.before if name in rows and name not in revision.after]
     taken_out = {row.n: partial(_take_out, tick, run, row) for row in gone if row.n in opened}
     reopen(tick, run, whole, opened, instead={**taken_out, **(instead or {})}, reshaped=reshaped)
+    run.outcome = decided or run.outcome
     recall_outcome(tick, run, whole.rows.values(), [course.rows[n] for n in maps if looks_back(course.rows[n])])
     for n, items in course.items_among(course.rows).items():
         if n in maps:

@@ -84,6 +84,29 @@ def test_an_abort_stands_also_when_the_closing_task_runs_again(rig: Rig, caller:
         wish(rig, run, "rerun", tasks=["last"])
 
 
+@pytest.mark.parametrize("outcome", ["failed", "succeeded"])
+@pytest.mark.parametrize("closes", [True, False], ids=["finally", "cleanup"])
+def test_an_abort_stands_when_its_run_is_changed(rig: Rig, caller: Hand, outcome: str, closes: bool) -> None:
+    tasks = {"a": call(abort_on={"exit": 0, "as": outcome}), "b": call(delay="1h")}
+    run = begin(rig, {**tasks, "last": call() if closes else call(cleanup={"of": "a"})}, **(LAST if closes else {}))
+    finish(rig, caller, "a")
+    rig.wait(seconds=1)
+    wish(rig, run, "change", priority=9)
+    finish(rig, caller, "last")
+    assert (rig.run(run).priority, rig.run(run).state) == (9, outcome)
+
+
+@pytest.mark.parametrize("outcome", ["failed", "succeeded"])
+def test_an_abort_stands_when_a_task_adds_others_at_that_moment(rig: Rig, caller: Hand, outcome: str) -> None:
+    tasks = {"a": call(abort_on={"exit": 0, "as": outcome}), "b": call(adds=True), "last": call(args=READS)}
+    run = begin(rig, tasks, **LAST)
+    more = {"tasks": {"c": call(delay="1h")}}
+    rig.deliver(caller.report(rig.take_order("a")), caller.report(rig.take_order("b"), output=more))
+    rig.wait(seconds=1)
+    assert told(rig, caller) == [outcome, 0, 1, True, "succeeded"]
+    assert rig.run(run).state == outcome
+
+
 def test_an_abort_is_forgotten_once_the_run_went_on(rig: Rig, caller: Hand) -> None:
     run = begin(rig, {"b": call(abort_on={"exit": 0}), "a": call(delay="2s"), "last": call(args=READS)}, **LAST)
     finish(rig, caller, "b")
