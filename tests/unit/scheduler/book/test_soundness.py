@@ -93,6 +93,16 @@ def test_one_cancel_ends_a_run_with_a_damaged_task(
     assert rig.run(run).state == RunState.CANCELLED
 
 
+def test_a_damaged_task_that_is_approved_fails_instead_of_spoiling_orders(rig: Rig, caller: Hand) -> None:
+    run = begin(rig, {"a": call(approve=True)})
+    rig.wait(seconds=1)
+    rig.do(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET section = '{'"))
+    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "approve", rig.now, None, '{"tasks": ["a"]}')])))
+    rig.wait(seconds=2)
+    assert (rig.run(run).state, rig.orders) == (RunState.FAILED, [])
+    assert "damaged" in str(rig.task(run).message)
+
+
 def test_a_cancel_brings_no_damaged_row_into_the_book(rig: Rig, worker: Hand) -> None:
     run, grant = rig.start(worker)
     damage(rig, "a")

@@ -32,6 +32,7 @@ from warrener_services.scheduler.tick.tick import Tick
 from .adding import grown_by
 from .cancelling import cancel_task
 from .closing import close
+from .damaged import fail_damaged
 from .holding import begin_pause, end_pause, go_on, let_go, pause, resume
 from .reopening import (
     Course,
@@ -185,6 +186,8 @@ def _answer(tick: Tick, run: RunRow, intent: Intent) -> bool:
     row = _task(tick, run, intent)
     if not is_asking(row):
         raise Unfit(f"{row.name} is {row.state}, and waits for no answer")
+    if fail_damaged(tick, row):
+        return True
     if intent.what == "approve" and row.kind == Kind.APPROVE:
         tick.move(row, Move.DECIDE, message=None, output=compact(json.loads(intent.detail or "{}").get("answer")))
     elif intent.what == "approve":
