@@ -247,7 +247,11 @@ class Rounds:
                 await self._handle_alone(part)
 
     async def _leaves_aside(self, error: Exception) -> bool:
-        """Read the book anew after a failed tick; return whether a row was at fault, which is left aside now."""
+        """Read the book anew after a failed tick; return whether a row was at fault, which is left aside now.
+
+        Raises Fenced if the shards have another owner by now: then the book was out of date, and no row is to blame.
+        """
+        await self._store.transact(lambda tx: tx.shards.fence(self._engine.book.epochs))
         culprit = self._engine.blame(error)
         await self._load()
         if culprit is not None:

@@ -11,8 +11,9 @@ from typing import Any, cast
 
 import pytest
 
+from rig import Rig
 from warrener.broker import Delivery
-from warrener.errors import StoreRefused, StoreUnavailable
+from warrener.errors import Fenced, StoreRefused, StoreUnavailable
 from warrener_services.scheduler.engine import Effects
 from warrener_services.scheduler.loop import rounds
 from warrener_services.scheduler.loop.inlet import Inlet
@@ -54,6 +55,8 @@ class _Store:
         self.applied: list[list[Delivery]] = []
         self.book_is_ahead = self.built_on_sand = False
 
+    async def transact(self, _work: Any) -> None: ...
+
     async def apply(self, work: Any) -> Any:
         self.built_on_sand |= self.book_is_ahead
         deliveries, _ = work(None)
@@ -78,8 +81,7 @@ def rounds_over(store: Any, inlet: _Inlet, news: asyncio.Event) -> Any:
         return SimpleNamespace(seen=list(deliveries)), None
 
     async def load() -> None:
-        if store is not None:
-            store.book_is_ahead = False
+        store.book_is_ahead = False
 
     async def room(_until: object) -> None: ...
 
@@ -129,7 +131,7 @@ async def test_a_round_that_hangs_ends_the_session(monkeypatch: pytest.MonkeyPat
 async def test_many_rows_that_ticks_fail_at_are_left_aside_one_after_another() -> None:
     inlet, news, until = _Inlet(), asyncio.Event(), asyncio.Event()
     left = list(range(2_000))
-    going = rounds_over(None, inlet, news)
+    going = rounds_over(_Store(inlet), inlet, news)
     going._engine.blame = lambda _: left.pop()
 
     async def tick(_: object) -> None:
@@ -142,11 +144,20 @@ async def test_many_rows_that_ticks_fail_at_are_left_aside_one_after_another() -
     assert until.is_set()
 
 
+async def test_no_row_is_blamed_by_a_scheduler_that_has_lost_its_shards(rig: Rig) -> None:
+    going, blamed = rounds_over(rig.store, _Inlet(), asyncio.Event()), list[Exception]()
+    going._engine.book.epochs = {shard: epoch - 1 for shard, epoch in rig.epochs.items()}
+    going._engine.blame = blamed.append
+    with pytest.raises(Fenced):
+        await going._handle_failed(AssertionError("the book is out of date"), [])
+    assert not blamed
+
+
 @pytest.mark.parametrize(("refusals", "ticks"), [(1, [2, 2]), (4, [2, 2, 2, 2, 1, 1])])
 async def test_messages_whose_run_another_scheduler_accepted_are_handled_together_again(
     refusals: int, ticks: list[int]
 ) -> None:
-    going, tried = rounds_over(None, _Inlet(), asyncio.Event()), []
+    going, tried = rounds_over(_Store(_Inlet()), _Inlet(), asyncio.Event()), []
 
     async def tick(deliveries: list[Delivery], **_: object) -> None:
         tried.append(len(deliveries))
