@@ -17,6 +17,7 @@ from simulation.store import LIMITS, Disk
 from simulation.trace import Trace
 from simulation.work import Ledger
 from warrener.ids import AttemptRef, RunId
+from warrener.rules.behind import all_behind
 from warrener.runs import COUNTS_AS_CANCELLED
 from warrener.runs import FINAL as FINAL_RUNS
 from warrener.states import FINAL, IN_FLIGHT, MOVES, Move, State
@@ -215,8 +216,8 @@ class Checks:
             need = own[upstream]
             if condition == "each" and upstream in maps and need.state is not State.WAITING:  # else it finds others
                 edges[n].append("kept")
-                if need.state is State.SKIPPED and not maps[upstream]:  # its items are forgotten
-                    chained[n] = "void"
+                if not maps[upstream]:  # its items are forgotten
+                    chained[n] = {State.SKIPPED: "void", State.UPSTREAM_FAILED: "broken"}.get(need.state)
                 continue
             # Cancelling goes task by task; only a clean-up goes on then, and what follows an item.
             is_heard = own[n].cleans or need.parent is not None
@@ -314,6 +315,14 @@ class Checks:
         """Return these runs, those that they work for, and all that work for one of them."""
         tops = {self._runs[run].parent or run for run in runs}
         return {run.id for run in self._runs.values() if (run.parent or run.id) in tops}
+
+    def awaiting(self, runs: set[str]) -> set[str]:
+        """Return the runs that wait for one of these that has not ended, also through others."""
+        behind: dict[str, list[str]] = defaultdict(list)
+        for sort, run, wait in self._disk.connection.execute("SELECT * FROM interests"):
+            if sort == "loan" and self.state_of(run) not in FINAL_RUNS:
+                behind[run].append(wait.partition("/")[0])
+        return all_behind(runs, behind.__getitem__) - runs
 
     def queued_behind(self, runs: set[str]) -> set[str]:
         """Return the runs that cannot begin because these fill their key of `concurrency`."""

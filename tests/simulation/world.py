@@ -210,7 +210,7 @@ class World:
         """Name what is not final although no row of it is damaged."""
         waiting = {*self.checks.held(), *self.checks.following(), *self.checks.crowded_out(self._workers.values())}
         stuck = self.checks.with_those_around(waiting | self.damage.runs)
-        stuck |= self.checks.queued_behind(stuck)
+        stuck |= self.checks.queued_behind(stuck) | self.checks.awaiting(stuck)
         return [run for run in self.checks.unfinished() if run.split()[0] not in stuck]
 
     def _unknown(self, client: Client) -> list[str]:
