@@ -185,6 +185,8 @@ class Tick:
             row, what, ready_at=ready_at, level=level, due_at=self.runs.grace_ends_at(row, ready_at),
             worker=None, boot=None, ordered_at=None, started_at=None, profile=first_profile(self.book, row),
         )  # fmt: skip
+        if what is Move.PLACE_ANEW and row.ref in self._changed:
+            self._changed[row.ref].relined = True  # a book that was read anew may have given it another profile
         if row.run in self.book.paused:
             self.move(row, Move.HOLD, due_at=None)
         elif row.due_at is not None and row.due_at < self.now:

@@ -46,6 +46,14 @@ def test_a_job_works_at_the_site_that_it_names_and_hears_where_its_files_are(rig
     assert done(rig, east, "c").run_site is None
 
 
+def test_a_job_that_is_lost_after_a_restart_stands_in_the_same_line_in_book_and_store(rig: Rig) -> None:
+    run, _ = rig.start(hired(rig, "east"))
+    rig.crash()
+    rig.wait(seconds=700)
+    row = rig.task(run)
+    assert rig.engine.book.ready[row.ref].line == row.line
+
+
 def test_two_names_of_one_folder_need_no_way_between_them(rig: Rig) -> None:
     east, hpc = hired(rig, "east"), hired(rig, "login", target="hpc", folder="east")
     begin(rig, {"a": job(), "b": {"needs": ["a"], "job": FILES | {"target": "hpc"}}})
