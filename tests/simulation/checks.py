@@ -319,8 +319,8 @@ class Checks:
     def awaiting(self, runs: set[str]) -> set[str]:
         """Return the runs that wait for one of these that has not ended, also through others."""
         behind: dict[str, list[str]] = defaultdict(list)
-        for sort, run, wait in self._disk.connection.execute("SELECT * FROM interests"):
-            if sort == "loan" and self.state_of(run) not in FINAL_RUNS:
+        for topic, run, wait in self._disk.connection.execute("SELECT topic, key, wait FROM interests"):
+            if topic == "loan" and self.state_of(run) not in FINAL_RUNS:
                 behind[run].append(wait.partition("/")[0])
         return all_behind(runs, behind.__getitem__) - runs
 
