@@ -79,6 +79,8 @@ class Policy(BaseModel):
     """Whether such a task waits for its end."""
     outdated: bool = False
     """Whether it began before its run was given another form, which it takes when it runs again."""
+    aborted: bool | None = None
+    """Whether it has aborted its run, and that stands; None: nothing was noted."""
     undoes: bool = False
     """Whether it undoes another task if the run has failed."""
     outlives: bool = False

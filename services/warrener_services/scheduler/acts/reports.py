@@ -145,6 +145,7 @@ def _abort(tick: Tick, row: TaskRow, report: Report) -> bool:
         return False
     if run.outcome != RunState.FAILED or is_said(row.policy, "closes"):  # of two aborts, the failure counts
         run.outcome = abort_on.outcome
+    tick.say(row, "aborted")
     halt_soon(tick, run, f"{row.name} ended the run with exit code {code}", everything=True)
     return True
 

@@ -7,7 +7,7 @@ however the others among them end.
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from warrener.runs import COUNTS_AS_CANCELLED, RunState, SoFar, so_far
 from warrener.states import FINAL, Move, SkipReason, State
@@ -29,7 +29,7 @@ def tell_outcome(tick: Tick, row: TaskRow, outcome: SoFar) -> None:
         tick.rewrite(row, compact({**json.loads(row.section), "so_far": outcome._asdict()}), templated=True)
 
 
-def recall_outcome(tick: Tick, run: RunRow, rows: Iterable[TaskRow], again: Sequence[TaskRow]) -> SoFar | None:
+def recall_outcome(tick: Tick, rows: Iterable[TaskRow], again: Sequence[TaskRow]) -> SoFar | None:
     """Find the outcome anew for closing tasks that run again or have changed: the run counts their own ends, too.
 
     Return it, unless nobody was told.
@@ -37,12 +37,10 @@ def recall_outcome(tick: Tick, run: RunRow, rows: Iterable[TaskRow], again: Sequ
     work = [row for row in rows if not is_said(row.policy, "closes")]
     if not again or any(row.state not in FINAL for row in work):
         return None  # closing tasks are told when the others have ended
-    aborted = _aborted_as(work)
-    run.outcome = run.outcome or aborted
     outcome = so_far(
         failed=sum(row.has_failed and not row.excused for row in work),
         cancelled=sum(row.state in COUNTS_AS_CANCELLED for row in work),
-        outcome=aborted,
+        outcome=_aborted_as(work),
     )
     for row in again:
         tell_outcome(tick, row, outcome)
@@ -57,14 +55,32 @@ def skip_undo(tick: Tick, row: TaskRow, outcome: SoFar) -> bool:
     return True
 
 
-def _aborted_as(work: Sequence[TaskRow]) -> str | None:
-    """Return the outcome that `abort_on` gave a run; None if it gave none, or if a person let the run go on since."""
-    done = [row for row in work if row.state is not State.CANCELLED]
-    last = max((row.ordered_at for row in done if row.ordered_at and not is_said(row.policy, "cleans")), default=None)
-    outcome = None
-    for row in done:
-        rule = policy_of(row.policy).abort_on if is_said(row.policy, "abort_on") else None
-        code = 0 if row.state is State.SUCCEEDED else row.exit_code
-        if rule and rule.exit == code and row.ordered_at and row.finished_at and (not last or last <= row.finished_at):
-            outcome = outcome if outcome == "failed" else rule.outcome
-    return outcome
+def forget_outcome(tick: Tick, run: RunRow, rows: Collection[TaskRow], again: Collection[int]) -> None:
+    """Forget what had decided the end of a run, as these tasks run again.
+
+    If all of them are closing tasks, the aborts of the others stand. So does the end of another task that decides.
+    """
+    closing = [row for row in rows if is_said(row.policy, "closes")]
+    only_closes = {row.n for row in closing}.issuperset(again)
+    for row in filter(_abort_of, rows):
+        if row.n in again or not only_closes:
+            tick.say(row, "aborted", value=False)
+    if not any(is_said(row.policy, "decides") and row.n not in again for row in rows):
+        run.outcome = _aborted_as(closing) or _aborted_as(rows)
+
+
+def _aborted_as(rows: Iterable[TaskRow]) -> str | None:
+    """Return the outcome that `abort_on` gave a run, if that stands; of two, the failure counts."""
+    outcomes = {*filter(None, map(_abort_of, rows))}
+    return "failed" if "failed" in outcomes else next(iter(outcomes), None)
+
+
+def _abort_of(row: TaskRow) -> str | None:
+    """Return the outcome with which a task has aborted its run, if that stands."""
+    policy = policy_of(row.policy) if is_said(row.policy, "abort_on") else None
+    if policy is None or policy.abort_on is None:
+        return None
+    aborted = policy.aborted
+    if aborted is None and row.ordered_at and row.state in (State.SUCCEEDED, State.FAILED):  # by an earlier release
+        aborted = policy.abort_on.exit == (0 if row.state is State.SUCCEEDED else row.exit_code)
+    return policy.abort_on.outcome if aborted else None

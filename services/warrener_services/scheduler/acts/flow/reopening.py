@@ -31,7 +31,7 @@ from warrener_services.scheduler.tick.alerts import task_reopened
 from warrener_services.scheduler.tick.tick import Tick
 
 from .maps import close_map, known_map, map_row, reopen_item, reopen_map
-from .outcomes import recall_outcome, skip_undo
+from .outcomes import forget_outcome, recall_outcome, skip_undo
 from .readers import is_reader
 from .reforming import reform_items
 from .repeating import begin_anew
@@ -237,11 +237,13 @@ def fresh_maps(course: Course, again: set[int], named: set[int]) -> set[int]:
 def reopen(
     tick: Tick, run: RunRow, course: Course, again: set[int], *,
     instead: Mapping[int, Callable[[], None]] = _NOTHING, reshaped: Collection[int] = (), counted: Collection[int] = (),
+    keeps_outcome: bool = False,
 ) -> None:  # fmt: skip
     """Let a run go on with these tasks; the others stay as they are.
 
     None of them may be at work. `instead`: what happens to a task in place of its work. `reshaped`: those that have
     another form than before, or find their items anew. `counted`: maps of which only the named items run again.
+    `keeps_outcome`: they only take another form, or are new; what has decided the end of the run stands.
     """
     rows, needs, taking_back = course.rows, course.needs, course.taking_back
     for n in again:
@@ -259,9 +261,11 @@ def reopen(
     behind = {n for need, n, _ in needs if need in again and (n in again or rows[n].state in FINAL)}
     _open_sections(tick, run, [rows[n] for n in sorted(behind) if not rows[n].templated], numbers)
     _count_out(run, rows, again)
-    _open(tick, run, course, again)
+    _open(tick, run)
+    if not keeps_outcome:
+        forget_outcome(tick, run, rows.values(), again)
     closing = [rows[n] for n in sorted(again)] if course.only_closes(again) else []
-    outcome = recall_outcome(tick, run, rows.values(), closing)
+    outcome = recall_outcome(tick, rows.values(), closing)
     unmet = Counter(n for _, n, _ in needs) + Counter(_close_later(run, course, again))
     for n in sorted(again):
         _reopen(tick, rows[n], unmet[n])
@@ -312,14 +316,12 @@ def reopen_run(tick: Tick, run: RunRow) -> None:
         tick.book.sites[run.id] = run.site
 
 
-def _open(tick: Tick, run: RunRow, course: Course, again: set[int]) -> None:
-    """Let a run go on; what had decided its end is forgotten, unless that task keeps its end."""
+def _open(tick: Tick, run: RunRow) -> None:
+    """Let a run go on that has ended, or was halted."""
     tick.book.anchors.pop(run.id, None)
     if run.state in FINAL_RUNS:
         run.closing = None  # it may still count a damaged task, which could not tell that it closes
         reopen_run(tick, run)
-    if not any(is_said(row.policy, "decides") and n not in again for n, row in course.rows.items()):
-        run.outcome = None
     if run.on_failure is not None:
         run.on_failure = run.on_failure.removeprefix(HALTED)
     tick.runs.touch(run)

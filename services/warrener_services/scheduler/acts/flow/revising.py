@@ -107,9 +107,10 @@ def revise(
     opened = {revision.after[name].n for name in revision.changed - begun}
     if again is not None:
         opened |= whole.from_there({*again, *(rows[name].n for name in reworked & begun if not instead)})
-    decided = run.outcome if again is None else None  # an abort stands as long as nothing runs again
+    keeps_outcome = again is None
     if whole.closing and (run.closing is None or run.finished_at) and opened - whole.closing:
-        opened, decided = opened | whole.closing, None  # the run goes on, and ends anew
+        opened |= whole.closing  # the run goes on, and ends anew
+        keeps_outcome = keeps_outcome and not course.closing
     if run.state in FINAL and not opened:
         raise Unfit("no task of it failed, or has another form")
     refuse_busy(whole.at_work(opened))
@@ -127,9 +128,9 @@ def revise(
     _connect(tick, run, course, whole)
     gone = [rows[name] for name in revision.before if name in rows and name not in revision.after]
     taken_out = {row.n: partial(_take_out, tick, run, row) for row in gone if row.n in opened}
-    reopen(tick, run, whole, opened, instead={**taken_out, **(instead or {})}, reshaped=reshaped)
-    run.outcome = decided or run.outcome
-    recall_outcome(tick, run, whole.rows.values(), [course.rows[n] for n in maps if looks_back(course.rows[n])])
+    instead = {**taken_out, **(instead or {})}
+    reopen(tick, run, whole, opened, instead=instead, reshaped=reshaped, keeps_outcome=keeps_outcome)
+    recall_outcome(tick, whole.rows.values(), [course.rows[n] for n in maps if looks_back(course.rows[n])])
     for n, items in course.items_among(course.rows).items():
         if n in maps:
             reform_queued(tick, course.rows[n], items)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -15,10 +16,17 @@ from warrener.store import Changes
 from warrener.store.intents import Wish
 from warrener.workflows.definition import Definition
 from warrener.workflows.submission import definition_row
+from warrener_services.scheduler.tick.tick import Tick
 
 READS = {"went": "{{ [run.state, run.failed, run.cancelled, run.aborted, tasks.a.state] }}"}
 WELL, BADLY = ["succeeded", 0, 0, False, "succeeded"], ["failed", 1, 0, False, "failed"]
 LAST: dict[str, Any] = {"finally": ["last"]}
+
+
+def change(rig: Rig, run: RunId, tasks: dict[str, Any]) -> None:
+    new = Definition.parse({"workflow": "w", "tasks": tasks, **LAST})
+    rig.do(lambda tx: tx.write(Changes(definitions=[definition_row(new, rig.now)])))
+    wish(rig, run, "change", digest=new.digest)
 
 
 def told(rig: Rig, caller: Hand, name: str = "last") -> Any:
@@ -107,6 +115,25 @@ def test_an_abort_stands_when_a_task_adds_others_at_that_moment(rig: Rig, caller
     assert rig.run(run).state == outcome
 
 
+@pytest.mark.parametrize("outcome", ["failed", "succeeded"])
+@pytest.mark.parametrize("decides", [False, True])
+def test_an_abort_stands_when_added_work_is_done_and_the_run_closes_again(
+    rig: Rig, caller: Hand, outcome: str, decides: bool
+) -> None:
+    tasks = {"a": call(abort_on={"exit": 0, "as": outcome}), "tidy": call(cleanup={"of": "a"})}
+    tasks["last"] = call(args=READS, decides=decides)
+    run = begin(rig, tasks, **LAST)
+    finish(rig, caller, "a")
+    rig.wait(seconds=1)
+    change(rig, run, {**tasks, "c": call()})
+    finish(rig, caller, "c")
+    finish(rig, caller, "tidy")
+    for _ in range(2):
+        assert told(rig, caller) == [outcome, 0, 0, True, "succeeded"]
+        assert rig.run(run).state == ("succeeded" if decides else outcome)
+        wish(rig, run, "rerun", tasks=["last"])
+
+
 def test_an_abort_is_forgotten_once_the_run_went_on(rig: Rig, caller: Hand) -> None:
     run = begin(rig, {"b": call(abort_on={"exit": 0}), "a": call(delay="2s"), "last": call(args=READS)}, **LAST)
     finish(rig, caller, "b")
@@ -118,6 +145,63 @@ def test_an_abort_is_forgotten_once_the_run_went_on(rig: Rig, caller: Hand) -> N
     assert told(rig, caller) == WELL
     wish(rig, run, "rerun", tasks=["last"])
     assert told(rig, caller) == WELL
+
+
+@pytest.mark.parametrize("outcome", ["failed", "succeeded"])
+@pytest.mark.parametrize("more", [{"repeat": {"max": 3}}, {"adds": True}], ids=["loop", "unfit-output"])
+def test_an_abort_stands_however_its_task_ends(rig: Rig, caller: Hand, outcome: str, more: dict[str, Any]) -> None:
+    run = begin(rig, {"a": call(abort_on={"exit": 0, "as": outcome}, **more), "last": call(args=READS)}, **LAST)
+    rig.wait(seconds=1)
+    rig.deliver(caller.report(rig.take_order("a"), output="no tasks"))
+    rig.wait(seconds=1)
+    first = told(rig, caller)
+    wish(rig, run, "rerun", tasks=["last"])
+    assert (told(rig, caller), rig.run(run).state) == (first, outcome)
+
+
+def test_an_abort_stands_that_an_earlier_release_has_not_noted(rig: Rig, caller: Hand) -> None:
+    run = begin(rig, {"a": call(abort_on={"exit": 0}), "last": call()}, **LAST)
+    with patch.object(Tick, "say"):
+        finish(rig, caller, "a")
+    rig.wait(seconds=1)
+    finish(rig, caller, "last")
+    wish(rig, run, "rerun", tasks=["last"])
+    finish(rig, caller, "last")
+    assert rig.run(run).state == RunState.FAILED
+
+
+def test_an_abort_stands_when_its_run_gets_a_first_closing_task(rig: Rig, caller: Hand) -> None:
+    tasks = {"a": call(abort_on={"exit": 0}), "tidy": call(cleanup={"of": "a"})}
+    run = begin(rig, tasks)
+    finish(rig, caller, "a")
+    rig.wait(seconds=1)
+    change(rig, run, {**tasks, "c": call(), "last": call()})
+    for name in ("c", "tidy", "last"):
+        finish(rig, caller, name)
+    assert rig.run(run).state == RunState.FAILED
+
+
+def test_the_abort_of_a_closing_task_stands_until_that_runs_again(rig: Rig, caller: Hand) -> None:
+    tasks = {"a": call(), "last": call(), "judge": call(abort_on={"exit": 3, "as": "succeeded"})}
+    run = begin(rig, tasks, **{"finally": ["last", "judge"]})
+    for name, code in (("a", 1), ("last", 0), ("judge", 3)):
+        finish(rig, caller, name, code=code)
+    for name, state in (("last", "succeeded"), ("judge", "failed")):
+        rig.wait(seconds=1)
+        wish(rig, run, "rerun", tasks=[name])
+        finish(rig, caller, name)
+        assert rig.run(run).state == state
+
+
+def test_a_task_whose_abort_was_forgotten_can_abort_again(rig: Rig, caller: Hand) -> None:
+    run = begin(rig, {"a": call(abort_on={"exit": 0}), "last": call(args=READS)}, **LAST)
+    for again in ("a", "last"):
+        finish(rig, caller, "a")
+        rig.wait(seconds=1)
+        finish(rig, caller, "last")
+        wish(rig, run, "rerun", tasks=[again])
+    assert told(rig, caller) == ["failed", 0, 0, True, "succeeded"]
+    assert rig.run(run).state == RunState.FAILED
 
 
 def test_the_failure_of_a_closing_task_is_no_part_of_the_outcome(rig: Rig, caller: Hand) -> None:
@@ -155,9 +239,7 @@ def test_a_closing_map_that_is_changed_at_work_still_knows_the_outcome(rig: Rig,
     finish(rig, caller, "a", code=3)
     rig.wait(seconds=1)
     tasks = {"a": call(), "last": call(for_each=each, args={"went": "{{ run.state }}"})}
-    new = Definition.parse({"workflow": "w", "tasks": tasks, **LAST})
-    rig.do(lambda tx: tx.write(Changes(definitions=[definition_row(new, rig.now)])))
-    wish(rig, run, "change", digest=new.digest)
+    change(rig, run, tasks)
     assert told(rig, caller, "last[0]") == BADLY
     assert told(rig, caller, "last[1]") == "failed"
 
