@@ -17,7 +17,7 @@ import warrener.files.descriptors
 with coverage.Coverage.current()._collector.data_lock:
     if os.fork() == 0:
         os.execvp("true", ["true"])
-sys.exit(os.wait()[1])
+sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
 """
 
 
