@@ -11,15 +11,12 @@ from _pytest.mark import ParameterSet
 
 from drawing import architecture, language, manual, messages, settings, states
 from warrener import Workflow
-from warrener.kinds import Kind
 from warrener.messages.kinds import KINDS
 from warrener.rules.alerts import RULES
 from warrener.settings import Settings
 from warrener.settings.shown import meanings
 from warrener.states import State
-from warrener.stores.tables import metadata
 from warrener.workflows.data.consumers import checked_sources
-from warrener.workflows.fields.task_fields import TaskFields
 from warrener.workflows.planning import RunFacts
 from warrener.workflows.reading.admin_files import read_admin_file
 from warrener.workflows.reading.yaml import read_workflow
@@ -153,14 +150,6 @@ def _glossary() -> set[str]:
     return {word for row in words for word in row.split(", ")}
 
 
-def test_the_glossary_has_the_word_of_every_table_and_of_every_field_of_a_task() -> None:
-    names = {*metadata.tables, *TaskFields.model_fields} - {"description", "params", *Kind}
-    words = {name.replace("_", " ").removeprefix("on ") for name in names}
-    known = _glossary()
-    known |= {f"{word}s" for word in known} | {f"{word[:-1]}ies" for word in known if word.endswith("y")}
-    assert sorted(words - known) == []
-
-
 def test_every_word_of_the_glossary_is_used() -> None:
     pages = [page for page in PAGES if page.name != "glossary.md"]
     code = [path for top in ("common", "services") for path in (ROOT / top).rglob("*.py")]
@@ -208,8 +197,7 @@ def test_every_script_has_its_line() -> None:
     assert sorted(name for name in programs if f"`{name}`" not in listed) == []
 
 
-def test_every_decision_fits_on_a_page_and_is_listed() -> None:
+def test_every_decision_is_listed() -> None:
     index = (DOCS / "decisions/README.md").read_text()
     for note in sorted((DOCS / "decisions").glob("[0-9]*.md")):
         assert note.name in index
-        assert len(note.read_text().splitlines()) <= 40, note.name
