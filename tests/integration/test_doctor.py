@@ -148,7 +148,7 @@ def test_a_database_that_a_newer_version_has_migrated_is_refused_by_name(doctor:
     code, found = doctor(store=postgresql_url)
     assert code == 1
     assert "9999" in says(found, "store", "fault")
-    with pytest.raises(Refused, match="upgrade this program"):
+    with pytest.raises(Refused, match="schema revision 9999"):
         asyncio.run(_migrate(postgresql_url))
 
 

@@ -28,7 +28,7 @@ class StoreSeen:
     newest: str
     """The newest migration of this version."""
     known: bool
-    """Whether this version knows that migration; if not, a newer version has been here."""
+    """Whether this version knows that migration."""
     settings: Mapping[str, str]
     clock_s: float
     """How far its clock is ahead of ours, in seconds."""

@@ -1,6 +1,6 @@
 """The tables, as queries use them.
 
-Migrations make them.
+The migrations in `migrations/versions/` create them; a contract test checks that both describe the same schema.
 
 JSON is kept as text: no query looks into it, and both databases keep it byte for byte. Moments are microseconds since
 1970, so that both databases order and index them alike. Ids are digits and lower-case letters only, which every
@@ -114,8 +114,7 @@ IS_OPEN = text("is_open")
 AGEING = "(ready_at - CAST(priority + level AS BIGINT) * 600000000)"
 """The order of the index `tasks_ageing`: the moment, less a constant, when a ready task deserves its next level.
 
-600,000,000 is `ordering.STEP` in microseconds. The migration alone makes this index, as neither database tells
-SQLAlchemy of an expression in a way that it could compare.
+600,000,000 is `ordering.STEP` in microseconds.
 """
 
 
@@ -124,7 +123,7 @@ def _project() -> Column[str]:
     return Column("project", Text, nullable=False, server_default=text(f"'{DEFAULT_PROJECT}'"))
 
 
-def _partial(name: str, where: TextClause, *columns: str) -> Index:
+def _partial(name: str, where: TextClause, *columns: str | TextClause) -> Index:
     """Make an index of the rows that meet a condition."""
     return Index(name, *columns, sqlite_where=where, postgresql_where=where)
 
@@ -289,6 +288,7 @@ tasks = Table(
     Column("owner", Text),  # that of its run; none in tasks of earlier releases
     PrimaryKeyConstraint("run", "n"),
     _partial("tasks_ready", IS_READY, "shard", "lane", "level", "deadline_at", "minus_path_s", "ready_at", "run", "n"),
+    _partial("tasks_ageing", text("state = 'ready' AND level > 0 AND priority + level > 7"), text(AGEING)),
     _partial("tasks_due", text("due_at IS NOT NULL"), "due_at"),
     _partial("tasks_late", HAS_DEADLINE, "deadline_at"),
     _partial("tasks_in_flight", IS_IN_FLIGHT, "shard"),

@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 import sqlite3
 from pathlib import Path
 from typing import Any
 
 import asyncpg
 import pytest
-from alembic.autogenerate import compare_metadata
-from alembic.migration import MigrationContext
-from sqlalchemy import delete, event
+from sqlalchemy import Connection, delete, event, inspect
 
 from databases import DAY, NOW, POSTGRESQL, RUN, SHARDS, Open, run_row
 from trials.servers.postgresql import PostgreSQLServer
 from trials.servers.proxy import Proxy
-from warrener.errors import InvalidSettings, StoreUnavailable
-from warrener.ids import RunKey
+from warrener.errors import InvalidSettings, Refused, StoreUnavailable
 from warrener.store import Changes, Store, Transaction
 from warrener.store.evidence import ParkedMessage, Stray
 from warrener.stores import migrations, open_store
@@ -27,66 +25,72 @@ from warrener.stores.tables import deployment, metadata, shards
 
 @pytest.mark.postgresql
 @pytest.mark.parametrize("used", ["shards", "runs"])
-async def test_a_migration_leaves_tables_alone_that_a_scheduler_uses(postgresql_url: str, used: str) -> None:
-    store = open_store(postgresql_url)
-    migrations.prepare()
-    await store._run(lambda connection: migrations.upgrade(connection, "0008"), "transact")
-    other = await asyncpg.connect(postgresql_url)
-    async with other.transaction():
-        await other.execute(f"SELECT FROM {used}")
-        async with asyncio.timeout(30):
-            with pytest.raises(StoreUnavailable, match=r"^the tables must be .* stop the schedulers for a moment"):
-                await store.migrate(shards=SHARDS)
-        await other.execute("SELECT FROM logs")
-    await other.close()
-    await store.migrate(shards=SHARDS)
-    await store.close()
+async def test_a_later_migration_waits_until_the_tables_are_not_in_use(
+    postgresql_url: str, used: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with open_store(postgresql_url) as store:
+        await store.migrate(shards=SHARDS)
+        newest, _ = migrations.of_this_version()
+        scripts = shutil.copytree(migrations._HERE, tmp_path / "migrations")
+        (scripts / "versions/0999_later.py").write_text(
+            f"from alembic import op\nrevision, down_revision = '0999', '{newest}'\n"
+            "def upgrade(): op.execute('ALTER TABLE logs ADD COLUMN later TEXT')\n"
+        )
+        monkeypatch.setattr(migrations, "_HERE", scripts)
+        other = await asyncpg.connect(postgresql_url)
+        async with other.transaction():
+            await other.execute(f"SELECT FROM {used}")
+            async with asyncio.timeout(30):
+                with pytest.raises(StoreUnavailable, match=r"^the tables must be .* stop the schedulers for a moment"):
+                    await store.migrate(shards=SHARDS)
+            await other.execute("SELECT FROM logs")
+        await store.migrate(shards=SHARDS)
+        await other.execute("SELECT later FROM logs")
+        await other.close()
+
+
+def _describe_schema(connection: Connection) -> dict[str, Any]:
+    """Return every column, constraint and index as the database reports it, ignoring the order of columns."""
+    inspector = inspect(connection)
+    found: dict[str, Any] = {}
+    for table in set(inspector.get_table_names()) - {"alembic_version"}:
+        for column in inspector.get_columns(table):
+            found[f"{table}.{column['name']}"] = (str(column["type"]), column["nullable"], column["default"])
+        found[f"{table} primary key"] = inspector.get_pk_constraint(table)["constrained_columns"]
+    # Reflection skips expression indexes, so the catalogue is read directly.
+    if connection.dialect.name == "postgresql":
+        indexes = "SELECT indexname, indexdef FROM pg_indexes WHERE schemaname = 'public' AND tablename"
+    else:
+        indexes = (
+            "SELECT name, coalesce(sql, (SELECT group_concat(name) FROM pragma_index_info(m.name)))"
+            " FROM sqlite_master m WHERE type = 'index' AND tbl_name"
+        )
+    return found | dict(connection.exec_driver_sql(f"{indexes} != 'alembic_version'").all())
 
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
-async def test_what_was_there_before_projects_belongs_to_the_default_one(opened: Open) -> None:
-    """Programs of the version before go on writing while others are upgraded."""
+async def test_the_migrations_create_the_schema_that_tables_py_declares(opened: Open) -> None:
+    def recreate_from_metadata(connection: Connection) -> dict[str, Any]:
+        metadata.drop_all(connection)
+        assert _describe_schema(connection) == {}
+        metadata.create_all(connection)
+        return _describe_schema(connection)
+
     store = opened()
-    migrations.prepare()
-    await store._run(lambda connection: migrations.upgrade(connection, "0013"), "transact")
-    runs = [
-        "INSERT INTO runs (id, shard, owner, key, workflow, digest, params, state, tasks, unfinished, failed,"
-        f" cancelled, accepted_at) VALUES ('{letter * 16}', 1, 'me', '{letter}', 'w', 'd', '{{}}', 'accepted', 0, 0, 0,"
-        " 0, 0)"
-        for letter in "ab"
-    ]
-    await store._run(lambda connection: connection.exec_driver_sql(runs[0]), "transact")
     await store.migrate(shards=SHARDS)
-    await store._run(lambda connection: connection.exec_driver_sql(runs[1]), "transact")
-    found = await store.read(lambda tx: tx.runs.known([RunKey("me", "a"), RunKey("me", "b")]))
-    assert [run.project for run in found.values()] == ["default"] * 2
+    migrated = await store.look(_describe_schema)
+    assert "tasks_ageing" in migrated
+    assert migrated == await store._run(recreate_from_metadata, "transact")
 
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
-async def test_what_a_scheduler_before_projects_parks_belongs_to_the_default_one(opened: Open) -> None:
+async def test_a_database_with_an_unknown_revision_is_rejected(opened: Open) -> None:
     store = opened()
-    migrations.prepare()
-    await store._run(lambda connection: migrations.upgrade(connection, "0014"), "transact")
-    row = metadata.tables["parked"].insert().values(
-        reason="why", exchange="x", routing_key="y", kind="k", body=b"", headers="{}", at=NOW
-    )  # fmt: skip
-    await store._run(lambda connection: connection.execute(row.values(message_id="before")), "transact")
     await store.migrate(shards=SHARDS)
-    await store._run(lambda connection: connection.execute(row.values(message_id="meanwhile")), "transact")
-    found = await store.read(lambda tx: tx.evidence.parked(10))
-    assert [(one.message_id, one.project) for one in found] == [("meanwhile", "default"), ("before", "default")]
-
-
-@pytest.mark.filterwarnings("ignore:Skipped unsupported reflection of expression-based index tasks_ageing")
-async def test_migrations_make_the_tables_that_queries_speak_of(store: Store) -> None:
-    def comparable(name: str | None, kind: str, _parents: object) -> bool:
-        return (kind, name) != ("index", "tasks_ageing")  # an expression's: the migration alone makes it
-
-    def differences(tx: Transaction) -> Any:
-        opts = {"include_name": comparable}
-        return compare_metadata(MigrationContext.configure(tx.runs._connection, opts=opts), metadata)
-
-    assert await store.transact(differences) == []
+    await store._run(lambda one: one.exec_driver_sql("UPDATE alembic_version SET version_num = '0777'"), "transact")
+    with pytest.raises(Refused, match=r"schema revision 0777, which this version .* a new, empty database"):
+        await store.migrate(shards=SHARDS)
+    assert await store.look(migrations.current) == "0777"
 
 
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)

@@ -43,8 +43,13 @@ def take_turn(connection: Connection) -> None:
         connection.execute(text("SELECT pg_advisory_xact_lock(:lock)"), {"lock": _LOCK})
 
 
-def upgrade(connection: Connection, to: str = "head") -> None:
-    """Bring the tables to this version, within the connection's transaction; raises Refused if they are newer."""
+def upgrade(connection: Connection) -> None:
+    """Apply all pending migrations within the connection's transaction.
+
+    Raises:
+        Refused: The database has a schema revision that this version does not know.
+        StoreUnavailable: Other programs keep the tables locked.
+    """
     from alembic import command
 
     take_turn(connection)
@@ -53,13 +58,14 @@ def upgrade(connection: Connection, to: str = "head") -> None:
     at = current(connection)
     if at is not None and at not in known:
         raise Refused(
-            f"a newer version of Warrener has brought the database to migration {at}, and this one knows those up to "
-            f"{newest}: upgrade this program"
+            f"The database has schema revision {at}, which this version of Warrener does not know (its newest revision "
+            f"is {newest}). The database was not changed. Use the version of Warrener that last migrated it, or set "
+            "WARRENER_STORE to a new, empty database."
         )
     if at is not None and at != newest and connection.dialect.name == "postgresql":
         _hold_tables(connection)
     config.attributes["connection"] = connection
-    command.upgrade(config, to)
+    command.upgrade(config, "head")
 
 
 def _hold_tables(connection: Connection) -> None:

@@ -42,9 +42,9 @@ def judge(seen: StoreSeen) -> Iterator[Finding]:
     if not seen.known:
         yield fault(
             _ABOUT,
-            f"{named}: a newer version of Warrener has brought its tables to migration {seen.migration}; this one knows"
-            f" those up to {seen.newest}",
-            "upgrade this program",
+            f"{named}: the database has schema revision {seen.migration}, which this version of Warrener does not know"
+            f" (its newest revision is {seen.newest})",
+            "use the version of Warrener that last migrated it, or set WARRENER_STORE to a new, empty database",
         )
     elif seen.migration is None:
         yield well(_ABOUT, f"{named}; empty: the first program that starts makes the tables")

@@ -84,7 +84,7 @@ def test_a_database_of_a_known_version_is_well(version: str) -> None:
     [
         (replace(STORE, migration=None), Condition.WELL, "empty"),
         (replace(STORE, migration="0004"), Condition.WELL, "brings it to 0005"),
-        (replace(STORE, migration="0099", known=False), Condition.FAULT, "newer version"),
+        (replace(STORE, migration="0099", known=False), Condition.FAULT, "does not know"),
         (replace(STORE, settings={"fsync": "off"}), Condition.FAULT, "fsync is off"),
         (replace(STORE, settings={"synchronous_commit": "off"}), Condition.FAULT, "may lose accepted runs"),
         (replace(STORE, version="12.1"), Condition.WARNING, "PostgreSQL 12"),
