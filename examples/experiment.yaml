@@ -32,7 +32,7 @@ tasks:
       # Watch: `warrener status` shows why it waits, and then these words; `warrener logs` has what it prints.
       shell: |
         echo "summing up" > "$WARRENER_PROGRESS"
-        awk '{ sum += $1 } END { print NR " samples, mean " sum / NR }' samples.txt > report/summary.txt &&
+        awk '{ sum += $1 } END { print NR " samples, mean " sum / NR }' samples.txt > report/summary.txt
         cat report/summary.txt
       outputs: [report]
 

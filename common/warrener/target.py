@@ -102,6 +102,8 @@ class Job:
     folder: PurePath
     files: Mapping[str, str] = field(default_factory=dict)
     """The files that it brings along, by paths below its folder; written before the command runs."""
+    directories: Sequence[str] = ()
+    """Directories below its working directory that are created before the command runs."""
     env: Mapping[str, str] = field(default_factory=dict)
     secrets: Mapping[str, str] = field(default_factory=dict)
     timeout_s: float | None = None

@@ -20,13 +20,14 @@ from warrener.kinds import MAX_OUTPUT_BYTES
 from warrener.settings import Settings
 from warrener.values.json_text import Json, compact
 from warrener.values.secrets import is_reference
+from warrener.values.shell import script_command, with_shell_fallback
 
 _INHERITED = ("PATH", "HOME", "USER", "LANG", "TZ", "TMPDIR")
 _MOST_BYTES, _SHOWN = 2 * MAX_OUTPUT_BYTES, 500
 
 
 class CommandOptions(StateWords):
-    """Scripts for /bin/sh, and their variables."""
+    """The scripts, which run like the `shell` of a job, and their environment variables."""
 
     launch: str = Field(min_length=1)
     look: str = Field(min_length=1)
@@ -66,9 +67,10 @@ class CommandAdapter(Adapter):
         own, folder = self._options.env, self.settings.secrets_folder
         secrets = {name: fetch(value, folder) for name, value in own.items() if is_reference(value)}
         env = {**{name: os.environ[name] for name in _INHERITED if name in os.environ}, **variables, **own, **secrets}
+        argv = with_shell_fallback(script_command(getattr(self._options, script)))
         with TemporaryFile() as out, TemporaryFile() as err:  # a job in the background would hold pipes open
             process = await asyncio.create_subprocess_exec(
-                "/bin/sh", "-c", getattr(self._options, script), env=env, start_new_session=True,
+                *argv, env=env, start_new_session=True,
                 stdin=asyncio.subprocess.DEVNULL, stdout=out, stderr=err,
             )  # fmt: skip
             try:

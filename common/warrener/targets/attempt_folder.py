@@ -24,7 +24,7 @@ from warrener.errors import Fenced
 from warrener.files.regular import disk_time_s, entered, open_regular, read_regular, replace_regular, sync_disk
 from warrener.ids import AttemptRef, RunId
 from warrener.target import Ended, Job, Lost, PartEnd, Started, Used
-from warrener.targets.job_files import with_state, write_files
+from warrener.targets.job_files import create_directories, with_state, write_files
 from warrener.targets.keepers import KeeperFolder
 from warrener.targets.processes import NOBODY, Process, boot, end_leftovers, lives, tell, works_in
 
@@ -73,6 +73,7 @@ def record_intent(
             _write(folder, "spec", said, sync=True)
         return False  # the job may have changed its files since
     write_files(Path(job.folder), job.files)
+    create_directories(Path(job.folder), job.directories)
     new = folder.with_name(f".new-{secrets.token_hex(8)}")
     for made in (output.parent, new):
         if not made.parent.exists():

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
 
 from warrener.errors import Cause, TaskFailed
 from warrener.files.regular import entered, open_folder, replace_regular
+from warrener.files.trees import parent
 from warrener.target import Job
 
 CHECKPOINT = "WARRENER_CHECKPOINT"
@@ -36,6 +38,27 @@ def write_files(folder: Path, files: Mapping[str, str]) -> None:
                 _write_below(top, name, text)
     except OSError as error:
         raise TaskFailed(Cause.ERROR, f"the run's folder {folder} cannot be prepared: {error}") from error
+
+
+def create_directories(folder: Path, names: Iterable[str]) -> None:
+    """Create directories below a job's working directory, without following symbolic links.
+
+    If an input file or a link already has one of the names, it is left alone: the job may intend to replace it.
+
+    Args:
+        folder: The working directory of the job.
+        names: Relative paths of the directories.
+
+    Raises:
+        TaskFailed: A directory cannot be created.
+    """
+    for name in names:
+        try:
+            with parent(folder, f"{name}/*", create=True):
+                pass
+        except OSError as error:
+            if error.errno not in (errno.ENOTDIR, errno.ELOOP):
+                raise TaskFailed(Cause.ERROR, f"the output directory {name} cannot be created: {error}") from error
 
 
 def _write_below(top: int, name: str, text: str) -> None:

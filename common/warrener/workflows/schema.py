@@ -376,7 +376,10 @@ _COMMAND: Schema = {
         "type": ["array", "string"], "items": _PROCESS_TEXT, "minItems": 1,
         "description": "The command and its arguments; no shell reads them.",
     },
-    "shell": _text("A script for /bin/sh instead of argv; values come by env, not by templates."),
+    "shell": _text(
+        "A script instead of argv. bash runs it with -e and pipefail, unless a first line such as #!/bin/sh chooses"
+        " another shell. Pass values in env; templates are not allowed."
+    ),
 }  # fmt: skip
 
 

@@ -29,6 +29,7 @@ from warrener.messages.wire import DigestText
 from warrener.rules.retries import PositiveDuration
 from warrener.target import AFTER_S
 from warrener.values.json_text import Json
+from warrener.values.shell import script_command
 from warrener.workflows.resources import AskedResources, Options
 
 UNRENDERED = {"unrendered": True}
@@ -247,7 +248,7 @@ class BuiltEnvironment(BaseModel):
 
 
 def _unfold_shell(value: Any) -> Any:
-    """Turn a script for /bin/sh into the command that runs it."""
+    """Replace the field `shell` by the command that runs the script."""
     if not isinstance(value, dict) or "shell" not in value:
         return value
     script = value["shell"]
@@ -260,7 +261,7 @@ def _unfold_shell(value: Any) -> Any:
             "shell: templates inside a script are refused: a value with a quote or a semicolon would "
             'become code; pass it as env: {VALUE: "{{ … }}"} and write "$VALUE" in the script'
         )
-    return {name: field for name, field in value.items() if name != "shell"} | {"argv": ["/bin/sh", "-c", script]}
+    return {name: field for name, field in value.items() if name != "shell"} | {"argv": script_command(script)}
 
 
 class PartSection(Section):
@@ -319,7 +320,7 @@ class SetupSection(Section):
 class JobSection(Section):
     """A command to run in the run's folder.
 
-    `shell` becomes argv `/bin/sh -c script`. Values of `env` such as `secret://name` are fetched at launch.
+    `shell` becomes the `argv` that runs the script. Values of `env` such as `secret://name` are fetched at launch.
     `files` are written into the run's folder before the command starts. In a workflow, `environment` names an
     env task; in an order it is that task's output. A workflow may name a `program` of the targets file instead of a
     command; an order has its `argv`, and the `setup` that the file says.

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 import signal
-from collections.abc import Mapping
-from pathlib import Path
+from collections.abc import Mapping, Sequence
+from itertools import takewhile
+from pathlib import Path, PurePosixPath
 
 from warrener.files.secrets import fetch
 from warrener.messages.orders import Order
@@ -48,6 +49,7 @@ def make_job(order: Order, section: JobSection, folder: Path, base: Mapping[str,
         argv=behind(section.setup, section.argv),
         folder=folder,
         files=section.files,
+        directories=_output_directories(section.outputs),
         env=env | own,
         secrets={name: fetch(section.env[name], secrets) for name in sorted(secret)},
         timeout_s=order.timeout_s,
@@ -57,6 +59,12 @@ def make_job(order: Order, section: JobSection, folder: Path, base: Mapping[str,
         resources=section.resources.resources(),
         options=section.options,
     )
+
+
+def _output_directories(outputs: Sequence[str]) -> list[str]:
+    """Return the parent directory of each output, up to the first component with a wildcard."""
+    parents = (takewhile(lambda part: "*" not in part, PurePosixPath(name).parts[:-1]) for name in outputs)
+    return sorted({"/".join(parts) for parts in parents} - {""})
 
 
 def _after(section: JobSection) -> After | None:

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from warrener.target import Ended
+from warrener.values.shell import with_shell_fallback
 from warrener.workflows.sections import SetupSection
 
 _NOT_SET_UP = 126
@@ -17,10 +18,19 @@ _MARK = "warrener: "
 
 def behind(setup: SetupSection | None, argv: Sequence[str]) -> Sequence[str]:
     """Return a command that runs once the setup is done."""
+    argv = with_shell_fallback(argv)
     if setup is None:
         return argv
+    # Each line is checked separately: `-e` would also apply inside sourced profiles, which are not written for it.
+    init = [line for number, text in enumerate(setup.init, 1) for line in (text, _check_init(number))]
     loaded = [line for module in setup.modules for line in (f"module load {module}", _check(module))]
-    return ("bash", "-c", "\n".join([*setup.init, *loaded, 'exec "$@"']), "bash", *argv)
+    return ("bash", "-c", "\n".join(["set -o pipefail", *init, *loaded, 'exec "$@"']), "bash", *argv)
+
+
+def _check_init(number: int) -> str:
+    """Return the line that ends the job if the preceding `init` line has failed."""
+    message = f"{_MARK}init line {number} has failed; an administrator can correct it in the targets file"
+    return f"[ $? = 0 ] || {{ echo '{message}' >&2; exit {_NOT_SET_UP}; }}"
 
 
 def _check(module: str) -> str:

@@ -76,3 +76,8 @@ async def test_a_line_that_is_too_long_says_nothing(target, job):
     started = await start(target, job(*shell(script)))
     await end_of(target, started)
     assert not await asyncio.to_thread(target.recorded(started).progress)
+
+
+async def test_its_directories_exist_when_it_starts(target, job):
+    started = await start(target, job("touch", "mapped/deep/a.bam", directories=["mapped/deep"]))
+    assert (await end_of(target, started)).exit_code == 0

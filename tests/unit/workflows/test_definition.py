@@ -108,7 +108,7 @@ def test_a_run_of_the_example_is_planned():
     assert python.section == {"manager": "venv", "requirements": ["matplotlib==3.9.4"], "python": "3.11"}
     assert table.section["items"][1] == {"from": "out/plot.png", "to": "file:results/2012.png"}
     assert shell.section == {
-        "argv": ["/bin/sh", "-c", 'echo "$RUN" ${#RUN}'],
+        "argv": ["bash", "-e", "-o", "pipefail", "-c", 'echo "$RUN" ${#RUN}'],
         "env": {"RUN": "0123456789abcdef 2026-11-21T00:00:00+00:00"},
     }
     assert plot.policy == Policy(timeout_s=300, retry=Retry(count=2, delay=timedelta(minutes=1)))
@@ -124,7 +124,7 @@ def test_workers_read_the_bodies_with_the_same_models():
     assert EnvSection.model_validate(python.section).python == "3.11"
     first, second = StageSection.model_validate(table.section).items
     assert (first.source, first.incoming, second.incoming) == ("https://host/x.csv", True, False)
-    assert JobSection.model_validate(shell.section).argv[0] == "/bin/sh"
+    assert JobSection.model_validate(shell.section).argv[0] == "bash"
     job = JobSection.model_validate(with_outputs(plot.section, {"python": BUILT}))
     assert job.argv == ("python", "plot.py", "--year", "2012")
     assert job.env == {"KEY": "Rain", "TOKEN": "secret://name", "N": "3", "DEBUG": "true"}

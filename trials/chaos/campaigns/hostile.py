@@ -19,7 +19,7 @@ from trials.record.history import now_s
 from warrener.messages.submissions import RunRequest
 from warrener.messages.topology import CONTROL, PARKED, REPORTS
 
-_FOUND = 'own=/proc/$PPID/cwd; [ -f $own/lease ] && [ -f $own/spec ] || exit 66; : >"$FOUND"; '
+_FOUND = '#!/bin/sh\nown=/proc/$PPID/cwd; [ -f $own/lease ] && [ -f $own/spec ] || exit 66; : >"$FOUND"; '
 """A job finds its runner's folder by the runner itself, and leaves a mark that it did."""
 
 

@@ -6,6 +6,7 @@ import re
 import shlex
 
 from warrener.values.json_text import Json
+from warrener.values.shell import POSIX_SHEBANG
 
 NOTHING: dict[str, Json] = {"argv": ["true"]}
 """The job of a task without work."""
@@ -13,7 +14,7 @@ NOTHING: dict[str, Json] = {"argv": ["true"]}
 
 def stand_in(says: str) -> dict[str, Json]:
     """Return a job that fails, and says why: it stands for one that could not be carried over."""
-    return {"shell": f"echo {shell_word(says)} >&2\nexit 1\n"}
+    return {"shell": f"{POSIX_SHEBANG}echo {shell_word(says)} >&2\nexit 1\n"}
 
 
 def shell_word(text: str) -> str:

@@ -13,6 +13,7 @@ import pytest
 from growth import grows_too_fast
 from warrener.errors import InvalidWorkflow
 from warrener.files.folder import Folder
+from warrener.values.shell import script_command
 from warrener.workflows.definition import Definition
 from warrener.workflows.imports.dagman.importing import ImportedDag, import_dag
 
@@ -103,14 +104,17 @@ def test_a_script_that_is_deferred_is_tried_again_by_itself(folder: Path) -> Non
     (folder / "look.sh").chmod(0o700)
     job = task(folder, "JOB A a.sub\nRETRY A 2\nSCRIPT DEFER 4 0 PRE A look.sh $JOB $MAX_RETRIES x$JOB")["job"]
     done = subprocess.run(
-        ["/bin/sh", "-c", job["before"]["shell"]], env={"DAG_FOLDER": str(folder)}, check=False, capture_output=True
+        script_command(job["before"]["shell"]), env={"DAG_FOLDER": str(folder)}, check=False, capture_output=True
     )
     assert (done.returncode, done.stdout) == (7, b"A 2 x$JOB\n" * 2)
 
 
 def test_a_post_script_decides_and_learns_how_the_job_ended(folder: Path) -> None:
     after = task(folder, "JOB A a.sub\nSCRIPT POST A /bin/check $RETURN")["job"]["after"]
-    assert after == {"shell": 'cd "$DAG_FOLDER" || exit\nexec /bin/check "$WARRENER_MAIN_EXIT"\n', "decides": True}
+    assert after == {
+        "shell": '#!/bin/sh\ncd "$DAG_FOLDER" || exit\nexec /bin/check "$WARRENER_MAIN_EXIT"\n',
+        "decides": True,
+    }
 
 
 def test_a_sub_dag_that_is_made_later_is_named(folder: Path) -> None:
@@ -150,7 +154,7 @@ def run(folder: Path, job: dict[str, Any], **env: str) -> str:
     script = job["shell"]
     written = {name: value for name, value in job["env"].items() if name != "DAG_FOLDER"}
     environment = {"PATH": "/usr/bin:/bin", "DAG_FOLDER": str(folder), "WARRENER_ATTEMPT": "3", **written, **env}
-    return subprocess.run(["/bin/sh", "-c", script], env=environment, check=True, capture_output=True, text=True).stdout
+    return subprocess.run(script_command(script), env=environment, check=True, capture_output=True, text=True).stdout
 
 
 @pytest.mark.parametrize(

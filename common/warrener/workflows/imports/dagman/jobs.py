@@ -10,6 +10,7 @@ from typing import TypeVar
 from warrener.files.folder import Line
 from warrener.values.json_text import Json
 from warrener.values.problems import printable
+from warrener.values.shell import POSIX_SHEBANG
 from warrener.workflows.imports.dagman import macros
 from warrener.workflows.imports.dagman.dag import Script, Sort, below
 from warrener.workflows.imports.dagman.description import Description
@@ -75,7 +76,8 @@ class JobWriter:
         words = [_program(program, node.folder, folder), *map(quoted, self._read("arguments", arguments))]
         env, exports = self._environment()
         command = f"exec {' '.join(words)}{self._redirections()}"
-        job: dict[str, Json] = {"shell": "\n".join([_enter(folder), *exports, command, ""]), "env": FOLDER_ENV | env}
+        script = "\n".join([_preamble(folder), *exports, command, ""])
+        job: dict[str, Json] = {"shell": script, "env": FOLDER_ENV | env}
         if resources := self._resources():
             job["resources"] = resources
         return job
@@ -170,11 +172,11 @@ def write_script(script: Script, placed: Placed, line: Line, verdicts: Verdicts)
     words = [_as_known(known.get(word, word), placed, line, verdicts) for word in words]
     command = " ".join([_program(program, folder, folder), *map(quoted, words)])
     if script.again is None:
-        return f"{_enter(folder)}\nexec {command}\n"
+        return f"{_preamble(folder)}\nexec {command}\n"
     code, pause_s = script.again
     verdicts.judge(line, Answer.PARTLY, "the task keeps its slot while the script is deferred")
     again = f'while {command}; code=$?; test "$code" = {as_in_shells(code)}; do sleep {pause_s}; done'
-    return f'{_enter(folder)}\n{again}\nexit "$code"\n'
+    return f'{_preamble(folder)}\n{again}\nexit "$code"\n'
 
 
 def _as_known(text: str, placed: Placed, line: Line, verdicts: Verdicts) -> str:
@@ -190,8 +192,9 @@ def as_in_shells(code: int) -> int:
     return 128 - code if code < 0 else code
 
 
-def _enter(folder: str) -> str:
-    return f"cd {_in_dag(folder)} || exit"
+def _preamble(folder: str) -> str:
+    """Return the first lines of a script. They choose /bin/sh, because the scripts handle exit codes themselves."""
+    return f"{POSIX_SHEBANG}cd {_in_dag(folder)} || exit"
 
 
 def _in_dag(path: str) -> str:

@@ -71,9 +71,7 @@ def judge_accounts(described: Described, settings: Settings) -> Iterator[Finding
 async def try_programs(visit: Visit, name: str, target: TargetFields, described: Described) -> AsyncIterator[Finding]:
     """Run the `init` lines of a target, and look for each of its programs behind its modules."""
     if target.init:
-        fails = '[ $? = 0 ] || {{ echo "line {} has failed" >&2; exit 1; }}'
-        lines = tuple(one for n, line in enumerate(target.init, 1) for one in (line, fails.format(n)))
-        answer = await visit.run(behind(SetupSection(init=lines), ["true"]))
+        answer = await visit.run(behind(SetupSection(init=target.init), ["true"]))
         mend = f"correct targets.{name}.init in the targets file"
         yield well("init", "each line succeeds") if answer.code == 0 else fault("init", complaint(answer), mend)
     for program, places in described.programs.items():
