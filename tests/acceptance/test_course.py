@@ -58,7 +58,7 @@ def test_a_run_takes_its_way_through_branches_and_items(terminal: Terminal, clie
     assert "choose has chosen many" in shown
     assert "its condition does not hold: params.items | length > 9" in shown
     assert client.task(run.id, "each[2]").exit_code == 1
-    assert "5/5 done, 1 failed" in terminal.gets("status", f"{run.id}/each")
+    assert "4/5 done, 1 failed" in terminal.gets("status", f"{run.id}/each")
 
 
 def test_a_person_pauses_skips_and_runs_again(terminal: Terminal, client: Client) -> None:

@@ -218,13 +218,17 @@ class Checks:
                 edges[n].append("kept")
                 if not maps[upstream]:  # its items are forgotten
                     chained[n] = {State.SKIPPED: "void", State.UPSTREAM_FAILED: "broken"}.get(need.state)
+                elif need.state in FINAL - {State.SUCCEEDED, State.SKIPPED} and run not in self.reopened:
+                    chained[n] = "broken"
                 continue
             # Cancelling goes task by task; only a clean-up goes on then, and what follows an item.
             is_heard = own[n].cleans or need.parent is not None
             is_heard |= own[n].closes and (run, upstream) in self._damage.tasks  # a cancel spares no damaged task
             over = need.state in FINAL and (need.state is not State.CANCELLED or is_heard)
             has_begun = need.attempt > 0 or upstream in maps
-            edges[n].append(joining.edge(condition, need.state, need.case, has_begun=has_begun) if over else None)
+            # A map that had items is cleaned up, even if a failure upstream ends it.
+            state = State.FAILED if condition == "began" and maps.get(upstream) else need.state
+            edges[n].append(joining.edge(condition, state, need.case, has_begun=has_begun) if over else None)
             if condition == "each":
                 chained[n] = edges[n][-1]
         halted = {n for upstream, n, _ in self._needs.get(run, ()) if own[upstream].state is State.CANCELLED}
@@ -233,6 +237,8 @@ class Checks:
                 continue  # what was cancelled before counts for what runs again, and what is being cancelled does not
             left_out = task.parent in lists and task.n not in lists[task.parent]  # its map has other items by now
             is_free = left_out or task.n in self._overtaken[run] or self._course.is_given(task)
+            # The map that it follows may have run again since.
+            is_free |= run in self.reopened and task.state is State.UPSTREAM_FAILED and bool(maps.get(task.n))
             if task.state is not State.CANCELLED and not is_free:
                 self._check_join(task, edges[task.n], chained.get(task.n))
 
@@ -244,7 +250,8 @@ class Checks:
             # Until it has a list, a map counts its reader.
             items = [task for task in own.values() if task.parent == n and first <= task.n < first + (size or made)]
             over = [task for task in items if task.state in FINAL]
-            bad = [task for task in over if task.state not in (State.SUCCEEDED, State.SKIPPED)]
+            own_ends = [task for task in over if task.state is not State.UPSTREAM_FAILED or task.cause == "awaits"]
+            bad = [task for task in own_ends if task.state not in (State.SUCCEEDED, State.SKIPPED)]
             name, state = f"{run}/{n}", own[n].state
             may_ask = '"approve"' in own[n].policy and own[n].cause != "approved"  # again, before it has a new list
             if is_open != (state is State.DEFERRED) and (is_open or not (may_ask or own[n].cause == "awaits")):
@@ -261,7 +268,7 @@ class Checks:
     def _check_join(self, task: TaskSeen, edges: list[str | None], chained: str | None) -> None:
         """See that the ends of its needs allow the state of a task.
 
-        `chained`: a map that could run ends like the one that it follows, if that has none of the items.
+        `chained`: a map that could run ends like the one that it follows, if that has failed or has no items.
         """
         name, left = f"{task.run}/{task.n}", edges.count(None)
         join = json.loads(task.policy).get("join", "all_succeeded")

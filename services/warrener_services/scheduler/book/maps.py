@@ -39,6 +39,8 @@ class OpenMap:
     """The item that was made last."""
     stops: bool = False
     """Whether it was cancelled, and ends with the items that are still at work."""
+    ended_by_items: bool = False
+    """Whether its items decided its end, as opposed to its dependencies. It then keeps them."""
 
 
 @dataclass(slots=True)

@@ -15,7 +15,6 @@ from warrener.client.views.tasks import GroupView, ItemsView, NeedView, TaskDeta
 from warrener.rules.alerts import clean
 from warrener.rules.joins import EACH, OVER, SUCCEEDED, WELL
 from warrener.runs import FINAL, RunState
-from warrener.states import FINAL as FINAL_TASKS
 from warrener.states import HELD, IN_FLIGHT, State
 from warrener.values.json_text import Json
 from warrener_services.cli.screen import (
@@ -190,10 +189,10 @@ def remark(task: TaskView) -> str:
 
 
 def progress(items: ItemsView) -> str:
-    """Write the progress of a map, such as `12/500 done, 4 running, 3 failed`."""
-    done = sum(number for state, number in items.counts.items() if state in FINAL_TASKS)
-    told = [f"{items.counts[state]} {state}" for state in ("running", "failed", "expired") if items.counts.get(state)]
-    return ", ".join([f"{done}/{items.size} done", *told])
+    """Format the progress of a map, such as `12/500 done, 4 running, 3 failed`. Only succeeded items are done."""
+    states = ("running", "failed", "expired", "cancelled", "upstream_failed", "skipped")
+    others = [f"{items.counts[state]} {state.replace('_', ' ')}" for state in states if items.counts.get(state)]
+    return ", ".join([f"{items.counts.get(State.SUCCEEDED, 0)}/{items.size} done", *others])
 
 
 def advice(run: RunDetail) -> list[str]:

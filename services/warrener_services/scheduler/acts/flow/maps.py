@@ -2,6 +2,9 @@
 
 The items are found once and kept. They become tasks bit by bit, as the line of their lane gets short, so a long list
 costs rows in proportion to the items that run and are done.
+
+A failed item counts against the `tolerate` of its own map only. In a map that follows it with `each: true`, the item
+behind it is `upstream_failed`, and so is that whole map unless the followed map succeeds.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ from typing import Any
 from warrener.errors import Cause, TaskFailed
 from warrener.ids import RunId, TaskRef
 from warrener.kinds import Kind
-from warrener.rules.joins import EACH, WELL
+from warrener.rules.joins import EACH, Verdict, verdict_on
 from warrener.rules.maps import AT_ONCE, bounds_of, is_over, is_tolerated, room
 from warrener.runs import RunState
 from warrener.states import FINAL, Move, SkipReason, State
@@ -47,7 +50,6 @@ _A_BYTE = 50
 """The cost of writing a byte of a section, as characters that are looked through in the same time."""
 _CANCELLED_AT_ONCE = 2_000
 _GOING = (RunState.RUNNING, RunState.CANCELLING)
-_WELL = frozenset({State.SUCCEEDED, State.SKIPPED})
 
 
 def open_map(tick: Tick, row: TaskRow, packed: dict[str, Any], ends: Ends) -> None:
@@ -126,9 +128,14 @@ def _follows_nothing(tick: Tick, row: TaskRow, followed: TaskRef) -> bool:
     if before.state is State.SKIPPED:
         tick.move(row, Move.SKIP, cause=SkipReason.NEED, message=f"{before.name} was skipped")
     elif before.state is not State.SUCCEEDED:
-        first = before.message if before.state is State.UPSTREAM_FAILED else None
-        tick.move(row, Move.UPSTREAM_FAIL, message=first or f"it needs {before.name}, which has failed")
+        _fail_upstream(tick, row, before)
     return before.state is not State.SUCCEEDED
+
+
+def _fail_upstream(tick: Tick, row: TaskRow, followed: TaskRow) -> None:
+    """End a map as `upstream_failed`, naming the first map of the chain that failed."""
+    first = followed.message if followed.state is State.UPSTREAM_FAILED else None
+    tick.move(row, Move.UPSTREAM_FAIL, message=first or f"it needs {followed.name}, which has failed")
 
 
 def _size_of(tick: Tick, row: TaskRow, followed: TaskRef) -> int:
@@ -154,12 +161,17 @@ def known_map(tick: Tick, ref: TaskRef) -> MapRow | None:
     return one.row if one is not None else tick.recent_map(ref)
 
 
+def counts_as_failed(item: TaskRow) -> bool:
+    """Return whether an ended item counts against the `tolerate` of its map."""
+    return item.has_failed or item.state is State.CANCELLED
+
+
 def end_item(tick: Tick, row: TaskRow) -> None:
     """Count an item that has ended into its map."""
     one = _map_of(tick, row)
     if one is not None:
         one.row.ended += 1
-        one.row.failed += row.state not in _WELL
+        one.row.failed += counts_as_failed(row)
         tick.keep_map(one.row)
         tick.book.maps.look_at(one.row.ref)
 
@@ -175,7 +187,7 @@ def reopen_item(tick: Tick, row: TaskRow) -> None:
     one = _map_of(tick, row) if row.state in FINAL else None
     if one is not None:
         one.row.ended -= 1
-        one.row.failed -= row.state not in _WELL
+        one.row.failed -= counts_as_failed(row)
         tick.keep_map(one.row)
 
 
@@ -231,7 +243,7 @@ def _go_on(tick: Tick, one: OpenMap, run: RunRow) -> None:
         return  # one that runs again may end before it begins
     if one.stops:
         if one.row.ended == one.row.made:
-            _end(tick, one)
+            _end(tick, one, pattern)
         return
     if run.state != RunState.RUNNING and not any(is_said(pattern.policy, what) for what in ("closes", "cleans")):
         return  # it is about to be cancelled
@@ -242,7 +254,7 @@ def _go_on(tick: Tick, one: OpenMap, run: RunRow) -> None:
     have_all = follows and _follow_items(tick, one, pattern, run)
     if have_all or is_over(one.row, one.bounds):
         if one.row.ended == one.row.made:
-            _end(tick, one)
+            _end(tick, one, pattern)
         elif one.bounds.fail_fast and not is_tolerated(one.row, one.bounds):
             _cancel_items(tick, one)
     elif not follows:
@@ -331,7 +343,7 @@ def _begin_behind(tick: Tick, one: OpenMap, pattern: Pattern, item: Json, before
     row.unmet = 1
     one.row.made += 1
     tick.insert(row)
-    tick.changes.needs.append((row.run, before.n, row.n, WELL))
+    tick.changes.needs.append((row.run, before.n, row.n, None))
     if before.state in FINAL:
         tick.behind.append((before, row))
         return
@@ -429,17 +441,31 @@ def _leave_open(tick: Tick, row: TaskRow, section: dict[str, Json]) -> None:
     tick.deciding += _A_BYTE * len(row.section)
 
 
-def _end(tick: Tick, one: OpenMap) -> None:
+def _end(tick: Tick, one: OpenMap, pattern: Pattern) -> None:
+    """End a map whose items have all ended."""
     row = one.row
     task = tick.row(tick.tx.tasks.load([row.ref])[row.ref])  # the pattern has it as it was
     if one.stops:
         tick.move(task, Move.CANCEL)
         return
-    if is_tolerated(row, one.bounds):
+    one.ended_by_items = True
+    if not is_tolerated(row, one.bounds):
+        allowed = f"; tolerate allows {one.bounds.tolerate}" if one.bounds.tolerate else ""
+        tick.move(task, Move.FAIL, cause=None, message=f"{row.failed:,} of its {row.size:,} items failed{allowed}")
+    elif (followed := _failed_followed_map(tick, row.run, pattern)) is not None:
+        tick.move(task, Move.UNDEFER, cause=None)
+        _fail_upstream(tick, task, followed)
+    else:
         succeed(tick, task, Move.DECIDE, cause=None)
-        return
-    allowed = f"; tolerate allows {one.bounds.tolerate}" if one.bounds.tolerate else ""
-    tick.move(task, Move.FAIL, cause=None, message=f"{row.failed:,} of its {row.size:,} items failed{allowed}")
+
+
+def _failed_followed_map(tick: Tick, run: RunId, pattern: Pattern) -> TaskRow | None:
+    """Return the map that this one follows item by item, if it has ended without success."""
+    if (n := pattern.packed["for_each"].get("of")) is None:
+        return None
+    ref = TaskRef(run, n)
+    followed = tick.recent(ref) or tick.tx.tasks.load([ref])[ref]
+    return followed if followed.state in FINAL and verdict_on(EACH, followed.state) is Verdict.BROKEN else None
 
 
 def _cancel_items(tick: Tick, one: OpenMap) -> None:

@@ -30,7 +30,7 @@ from warrener_services.scheduler.book.soundness import fault_of
 from warrener_services.scheduler.tick.alerts import task_reopened
 from warrener_services.scheduler.tick.tick import Tick
 
-from .maps import close_map, known_map, map_row, reopen_item, reopen_map
+from .maps import close_map, counts_as_failed, known_map, map_row, reopen_item, reopen_map
 from .outcomes import forget_outcome, recall_outcome, skip_undo
 from .readers import is_reader
 from .reforming import reform_items
@@ -386,7 +386,7 @@ def _items_again(
     number = Counter(parent for n, parent in parents if parent in first and n >= first[parent])
     for ref, one in maps.items():
         stay = [row for row in items[ref.n] if row.n >= one.first and row.n not in found and row.n not in again]
-        reopen_map(tick, one, number[ref.n], sum(row.state in _ENDED_BADLY for row in stay))
+        reopen_map(tick, one, number[ref.n], sum(map(counts_as_failed, stay)))
     return found
 
 

@@ -10,7 +10,7 @@ from typing import Any
 from warrener.errors import Cause, TaskFailed
 from warrener.ids import TaskRef
 from warrener.kinds import Kind
-from warrener.rules.joins import BEGAN, CASE, EACH, WELL, Fate, Verdict, join, verdict_on
+from warrener.rules.joins import BEGAN, CASE, EACH, Fate, Verdict, join, verdict_on
 from warrener.states import Move, SkipReason, State
 from warrener.store.tasks import TaskRow
 from warrener.workflows.fields.policy import APPROVED, is_said, policy_of
@@ -70,14 +70,14 @@ def _begin_chains(tick: Tick) -> None:
             take_in(tick, opened[TaskRef(row.run, upstream)], condition, row)
     behind, tick.behind = tick.behind, []
     for need, row in behind:
-        take_in(tick, need, WELL, row)
+        take_in(tick, need, None, row)
 
 
 def _successors(tick: Tick, ends: Mapping[TaskRef, TaskRow]) -> Iterator[tuple[int, str | None, TaskRow]]:
     """Yield the successors of tasks; the store does not have those that this tick has made, revised or expanded."""
     revised = {ref for ref in ends if ref.run in tick.edges}
     for ref in ends.keys() & tick.next_items.keys() - revised:
-        yield from ((ref.n, WELL, row) for row in tick.next_items[ref])
+        yield from ((ref.n, None, row) for row in tick.next_items[ref])
     yield from tick.tx.tasks.successors(ends.keys() - revised)
     if any(ref.run in tick.expanded for ref in ends):  # it was cancelled at once
         yield from _new_successors(tick, ends)
@@ -124,10 +124,10 @@ def _account(tick: Tick, row: TaskRow) -> None:
         end_item(tick, row)
     if row.state is State.SUCCEEDED and is_said(row.policy, "recovers"):
         _recover(tick, row)
-    was_open = tick.book.maps.get(row.ref) is not None
-    if was_open:
+    its_map = tick.book.maps.get(row.ref)
+    if its_map is not None:
         close_map(tick, row.ref)
-    if not was_open or row.state in (State.SKIPPED, State.UPSTREAM_FAILED):
+    if its_map is None or (row.state in (State.SKIPPED, State.UPSTREAM_FAILED) and not its_map.ended_by_items):
         forget_items(tick, row)
     if row.kind == Kind.WORKFLOW and row.state is State.CANCELLED:
         cancel_child(tick, row)
@@ -155,10 +155,10 @@ def is_idle(row: TaskRow) -> bool:
 
 def take_in(tick: Tick, need: TaskRow, condition: str | None, row: TaskRow) -> None:
     """Take in the end of one need of a task, which may decide its fate."""
-    if condition == EACH and is_followed(tick, need):
-        verdict = Verdict.KEPT
+    if condition in (EACH, BEGAN) and is_followed(tick, need):
+        verdict = Verdict.KEPT  # it has items, however it ends
     else:
-        has_begun = condition != BEGAN or need.attempt > 0 or is_followed(tick, need)
+        has_begun = condition != BEGAN or need.attempt > 0
         verdict = verdict_on(condition, need.state, case_of(need), has_begun=has_begun)
     tick.note(row)
     row.unmet -= 1

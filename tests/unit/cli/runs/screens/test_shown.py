@@ -9,9 +9,9 @@ import pytest
 
 from warrener.client.views.interventions import InterventionView
 from warrener.client.views.runs import RunDetail
-from warrener.client.views.tasks import NeedView, TaskView
+from warrener.client.views.tasks import ItemsView, NeedView, TaskView
 from warrener.states import State
-from warrener_services.cli.runs.screens.shown import show_graph, show_run
+from warrener_services.cli.runs.screens.shown import progress, show_graph, show_run
 
 NOW = datetime(2026, 11, 21, tzinfo=UTC)
 TASK = TaskView(
@@ -97,3 +97,8 @@ def test_nobody_is_sent_to_the_empty_log_of_a_map(name: str, says: str, capsys: 
     tasks = [TASK.model_copy(update={"worker": None}), TASK.model_copy(update={"name": name})]
     show_run(RUN.model_copy(update={"tasks": tasks}))
     assert says in capsys.readouterr().out
+
+
+def test_only_items_that_succeeded_are_done() -> None:
+    items = ItemsView(size=9, counts={"succeeded": 2, "skipped": 3, "upstream_failed": 1, "failed": 1, "ready": 2})
+    assert progress(items) == "2/9 done, 1 failed, 1 upstream failed, 3 skipped"

@@ -7,8 +7,9 @@ from typing import Any
 
 import pytest
 
-from rig import Hand, Rig, begin, call, finish
+from rig import Hand, Rig, begin, call, finish, job
 from warrener.errors import InvalidWorkflow
+from warrener.messages.reports import Outcome
 from warrener.runs import RunState
 from warrener.states import State
 from warrener.store import Changes
@@ -42,16 +43,15 @@ def test_each_item_goes_through_the_chain_by_itself(rig: Rig, caller: Hand) -> N
     rig.check()
 
 
-def test_what_follows_a_failed_item_is_skipped_and_runs_with_it_again(rig: Rig, caller: Hand) -> None:
+def test_a_failed_item_fails_what_follows_it_and_a_retry_runs_only_that(rig: Rig, caller: Hand) -> None:
     run = begin(rig, {**CHAIN, "get": call(for_each=[5, 6], args={"x": "{{ item }}"})})
     rig.wait(seconds=1)
     finish(rig, caller, "get[0]", code=1)
     for name in ("get[1]", "cut[1]", "put[1]"):
         finish(rig, caller, name, output=name)
     states = rig.states(run)
-    assert (states["cut[0]"], states["put[0]"], states["get"]) == (State.SKIPPED, State.SKIPPED, State.FAILED)
-    if states["all"] is State.ORDERED:
-        finish(rig, caller, "all")
+    assert {states[name] for name in ("cut[0]", "put[0]", "cut", "put", "all")} == {State.UPSTREAM_FAILED}
+    assert rig.task(run, 3).message == "it needs get, which has failed"
     assert rig.run(run).state == RunState.FAILED
     rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "retry", rig.now)])))
     rig.wait(seconds=2)
@@ -62,6 +62,65 @@ def test_what_follows_a_failed_item_is_skipped_and_runs_with_it_again(rig: Rig, 
     assert rig.take_order("all").body["args"] == {"them": ["put[0]", "put[1]"]}
     finish(rig, caller, "all")
     assert rig.run(run).state == RunState.SUCCEEDED
+    rig.check()
+
+
+@pytest.mark.parametrize("tolerate", [0, 1])
+@pytest.mark.parametrize("inner", [False, True])
+@pytest.mark.parametrize("failing", ["get", "cut", "put"])
+def test_a_merge_runs_only_if_the_map_of_the_failed_item_tolerates_it(
+    rig: Rig, caller: Hand, failing: str, inner: bool, tolerate: int
+) -> None:
+    def step(name: str, **fields: Any) -> dict[str, Any]:
+        if inner:
+            return {"workflow": "step", "params": {"at": f"{name} {{{{ item }}}}"}, **fields}
+        return call(args={"at": f"{name} {{{{ item }}}}"}, **fields)
+
+    tasks = {
+        "get": step("get", for_each={"over": [0, 1], "tolerate": tolerate}),
+        "cut": step("cut", needs=[{"task": "get", "each": True}]),
+        "put": step("put", needs=[{"task": "cut", "each": True}]),
+        "merge": call(needs=["put"], args={"at": "merge"}),
+        "tidy": call(cleanup={"of": "put"}, args={"at": "tidy"}),
+    }
+    workflows = {"step": {"params": {"at": ""}, "tasks": {"work": call(args={"at": "{{ params.at }}"})}}}
+    run, ran = begin(rig, tasks, workflows=workflows), []
+    for _ in range(12):
+        rig.wait(seconds=1)
+        for order in rig.orders[len(ran) :]:
+            ran.append(order.body["args"]["at"])
+            rig.deliver(caller.report(order, Outcome.FAILED if ran[-1] == f"{failing} 0" else Outcome.SUCCEEDED))
+    is_tolerated = failing == "get" and tolerate == 1
+    assert {"put 1", "tidy"} <= set(ran)
+    assert rig.states(run)["merge"] is (State.SUCCEEDED if is_tolerated else State.UPSTREAM_FAILED)
+    assert rig.run(run).state == (RunState.SUCCEEDED if is_tolerated else RunState.FAILED)
+    rig.check()
+
+
+def test_an_expired_item_fails_the_chain_and_a_skipped_item_does_not(rig: Rig, caller: Hand) -> None:
+    tasks = {
+        "late": job(for_each=[1], grace="5s"),  # no worker takes jobs
+        "after-late": call(needs=[{"task": "late", "each": True}]),
+        "none": call(for_each=[1], when="item > 1"),
+        "after-none": call(needs=[{"task": "none", "each": True}]),
+    }
+    run = begin(rig, tasks)
+    for _ in range(2):
+        rig.wait(seconds=6)
+    states = rig.states(run)
+    assert (states["late[0]"], states["after-late"]) == (State.EXPIRED, State.UPSTREAM_FAILED)
+    assert (states["after-none[0]"], states["after-none"]) == (State.SKIPPED, State.SUCCEEDED)
+
+
+def test_the_merge_runs_once_an_operator_accepts_the_failed_item(rig: Rig, caller: Hand) -> None:
+    run = begin(rig, {**CHAIN, "get": call(for_each=[5, 6])})
+    rig.wait(seconds=1)
+    finish(rig, caller, "get[0]", code=1)
+    for name in ("get[1]", "cut[1]", "put[1]"):
+        finish(rig, caller, name, output=1)
+    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "skip", rig.now, None, '{"tasks":["get[0]"]}')])))
+    rig.wait(seconds=2)
+    assert rig.take_order("all").body["args"] == {"them": [None, 1]}
     rig.check()
 
 
@@ -88,7 +147,7 @@ def test_a_whole_chain_may_begin_behind_an_item_that_has_failed(rig: Rig, caller
             rig.wait(seconds=1)
     for name in ("get[1]", "cut[1]", "put[1]"):
         finish(rig, caller, name)
-    assert (rig.states(run)["put[0]"], rig.run(run).state) == (State.SKIPPED, RunState.FAILED)
+    assert (rig.states(run)["put[0]"], rig.run(run).state) == (State.UPSTREAM_FAILED, RunState.FAILED)
     rig.check()
 
 
@@ -116,7 +175,7 @@ def test_a_retry_goes_on_with_the_items_behind_a_map_that_failed_fast(rig: Rig, 
     run = begin(rig, {"get": get, "cut": call(needs=[{"task": "get", "each": True}])})
     rig.wait(seconds=1)
     finish(rig, caller, "get[0]", code=1)
-    assert (rig.states(run)["cut"], rig.run(run).state) == (State.SUCCEEDED, RunState.FAILED)
+    assert (rig.states(run)["cut"], rig.run(run).state) == (State.UPSTREAM_FAILED, RunState.FAILED)
     rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "retry", rig.now)])))
     rig.wait(seconds=1)
     for n in range(3):
@@ -126,14 +185,14 @@ def test_a_retry_goes_on_with_the_items_behind_a_map_that_failed_fast(rig: Rig, 
     rig.check()
 
 
-def test_what_follows_an_item_that_is_cancelled_with_its_map_is_skipped(rig: Rig, caller: Hand) -> None:
+def test_what_follows_an_item_that_is_cancelled_with_its_map_is_upstream_failed(rig: Rig, caller: Hand) -> None:
     get = call(for_each={"over": [1, 2], "on_failure": "fail_fast"})
     run = begin(rig, {"get": get, "cut": call(needs=[{"task": "get", "each": True}])})
     rig.wait(seconds=1)
     finish(rig, caller, "get[0]", code=1)
     for _ in range(2):
         rig.wait(seconds=6)
-    assert (rig.states(run)["cut[1]"], rig.run(run).state) == (State.SKIPPED, RunState.FAILED)
+    assert (rig.states(run)["cut[1]"], rig.run(run).state) == (State.UPSTREAM_FAILED, RunState.FAILED)
     rig.check()
 
 
