@@ -32,9 +32,9 @@ def workflow(chance: Random) -> dict[str, Any]:
             task["group"] = "g"
         tasks[name] = task
     plain = [name for name, task in tasks.items() if "switch" not in task]
-    for word in ("cleanup", "undo"):
+    for name in ("cleanup", "other-cleanup"):
         if plain and chance.random() < 0.3:
-            tasks[word] = call(**{word: {"of": chance.choice(plain)}})
+            tasks[name] = call(cleanup={"of": chance.choice(plain)})
     if chance.random() < 0.4:
         tasks |= {"last": call(), "very-last": call(needs=["last"])}
         top["finally"] = ["last", "very-last"]

@@ -120,7 +120,7 @@ MOVES: dict[tuple[State, Move], State] = {
 }
 
 FINAL = frozenset({S.SUCCEEDED, S.FAILED, S.CANCELLED, S.EXPIRED, S.SKIPPED, S.UPSTREAM_FAILED})
-"""Where a task ends. Only `reopen` leaves these, for a person or for `on_site_lost: remake`; never a message."""
+"""Where a task ends. Only `reopen` leaves these, on a retry, rerun or skip; a message never does."""
 
 IN_FLIGHT = frozenset({S.ORDERED, S.RUNNING, S.UNREACHABLE, S.CANCELLING})
 """The states in which an attempt is out: as an order on its way, or with its worker."""

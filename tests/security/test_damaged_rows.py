@@ -57,15 +57,16 @@ def test_a_damaged_task_keeps_no_other_from_its_end(damage: str, state: str) -> 
 def test_closing_tasks_begin_in_their_time_though_one_of_them_was_damaged(
     rig: Rig, caller: Hand, is_cancelled: bool
 ) -> None:
-    tasks = {"a": call(), "b": call(), "undo": call(undo={"of": "a"}), "last": call()}
-    run = begin(rig, tasks, **{"finally": ["last"]})
-    rig.do(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET policy = 'broken' WHERE name = 'undo'"))
+    tasks = {"a": call(), "b": call(), "bad": call(), "last": call()}
+    run = begin(rig, tasks, **{"finally": ["bad", "last"]})
+    rig.do(lambda tx: tx.tasks._connection.exec_driver_sql("UPDATE tasks SET policy = 'broken' WHERE name = 'bad'"))
     finish(rig, caller, "a")
-    assert (rig.states(run)["undo"], rig.states(run)["last"]) == (State.FAILED, State.WAITING)
+    assert rig.states(run)["last"] is State.WAITING
     if is_cancelled:
         rig.deliver(CancelRuns(owner="me", runs=[run]))
     finish(rig, caller, "b")
     finish(rig, caller, "last")
+    assert rig.states(run)["bad"] is (State.CANCELLED if is_cancelled else State.FAILED)
     assert rig.run(run).state in FINAL
 
 

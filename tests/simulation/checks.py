@@ -117,15 +117,13 @@ class Checks:
 
     def _check_limits(self, limited: list[TaskSeen]) -> None:
         """See that no more goes on under a name than its limit says."""
-        taken, kept = Counter[str](), set[tuple[str, str]]()
+        taken = Counter[str]()
         for task in limited:
             if (task.run, task.n) in self._damage.tasks:
                 continue  # a scheduler does not count a row that it has left aside
             for word in task.lane.split("@")[0].split(","):
                 name, _, weight = word.partition("!")[0].partition("*")
-                if not word.endswith("!run") or (task.run, name) not in kept:
-                    taken[name] += int(weight or 1)
-                kept.add((task.run, name))
+                taken[name] += int(weight or 1)
         for name, number in taken.items():
             if number > LIMITS.get(name, LIMITS["seat:*"]):
                 self._violate(f"{number} of the limit {name} are taken")
@@ -278,8 +276,8 @@ class Checks:
             return
         if task.state is State.FAILED and task.cause == "error" and not task.attempt:
             return  # its row was damaged while it waited
-        if task.state is State.SKIPPED and ('"undoes"' in task.policy or task.cause == "asked"):
-            return  # the run has not failed; or a person, or its map, does without it
+        if task.state is State.SKIPPED and task.cause == "asked":
+            return  # a person, or its map, does without it
         known = [edge for edge in edges if edge is not None]
         early = (join == "any" and "kept" in known) or (join == "all_succeeded" and "broken" in known)
         if left and not early:

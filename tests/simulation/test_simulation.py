@@ -75,8 +75,6 @@ _FOUND = {
     "a damaged map follows another": 51249,
     "a map opens with the last part of its run": 51261,
     "a damaged task is cancelled": 51163,
-    "a repaired undo is retried": 50965,
-    "a run with an undo is retried before it had tasks": 50959,
     "runs queue behind damaged ones": 50974,
     "a program crashes while another one is blocked": 51918,
     "a task is added to an aborted run": 51232,

@@ -65,9 +65,9 @@ def _branched(rng: Random, names: list[str]) -> dict[str, Any]:
         top["groups"] = {"g": {"max": rng.choice((1, 2))}}
         for task in tasks.values():
             task.update({"group": "g"} if "switch" not in task and rng.random() < 0.7 else {})
-    for what in ("cleanup", "undo"):
+    for name in ("cleanup", "other-cleanup"):
         if rng.random() < 0.25:
-            tasks[what] = {**_task(rng, []), what: {"of": rng.choice(names)}}
+            tasks[name] = {**_task(rng, []), "cleanup": {"of": rng.choice(names)}}
     if rng.random() < 0.4:
         tasks["end"], top["finally"] = _task(rng, []), ["end"]
     return {**top, "tasks": tasks}
@@ -165,7 +165,7 @@ def _policy(rng: Random) -> dict[str, Any]:
     if rng.random() < 0.2:
         task["limits"] = rng.choice(("tape", "seat:a", ["tape", {"name": "seat:b", "weight": 2}]))
     elif rng.random() < 0.1:
-        task["limits"] = rng.choice(("api", {"name": "seat:c", "keep": "task"}, {"name": "seat:d", "keep": "run"}))
+        task["limits"] = rng.choice(("api", {"name": "seat:c", "keep": "task"}, "seat:d"))
     if rng.random() < 0.25:
         task |= rng.choice(_PLACED)
     return task

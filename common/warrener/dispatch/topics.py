@@ -9,8 +9,6 @@ from warrener.ids import TaskRef
 
 AWAITS, CACHE, ANSWER = WAIT_SORTS = ("awaits", "cache", "answer")
 """The waits that one task can have, in their order."""
-KEPT = "kept"
-"""The topic whose keys are the runs that have taken a limit until their ends."""
 
 
 def topic(sort: Literal["data", "event", "runs", "jobs", "trigger", "watch"], project: str, name: str) -> str:

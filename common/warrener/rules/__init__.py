@@ -11,7 +11,6 @@ limits.py       how much work may go on at a time under one name
 joins.py        whether a task runs, by the ends of the tasks that it needs
 maps.py         when the next items of a map begin, and how the map ends
 behind.py       everything behind some tasks of a graph
-remaking.py     the tasks that begin anew when a run leaves its lost site
 retries.py      whether a failed task is tried again, and when
 progress.py     how far an attempt is by its own words, and when it will probably end
 alerts.py       the alerts that admins get

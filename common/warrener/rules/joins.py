@@ -53,8 +53,8 @@ SUCCEEDED, CASE = "succeeded", "case"
 EACH = "each"
 """The condition of an edge between maps whose items follow one another."""
 BEGAN, WELL, OVER = "began", "well", "over"
-"""The conditions that no person writes. `BEGAN`: a clean-up follows its task if that began. `WELL`: an undo,
-and an item behind another one, follow if that succeeded, and are skipped otherwise. `OVER`: a task only waits."""
+"""The conditions that no person writes. `BEGAN`: a clean-up follows its task if that began. `WELL`: an item
+that follows another item runs if that one succeeded, and is skipped otherwise. `OVER`: a task only waits."""
 
 EDGES: Mapping[str, Mapping[State, Verdict]] = {
     SUCCEEDED: {

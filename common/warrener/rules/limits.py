@@ -22,7 +22,7 @@ FAMILY = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:-]{0,62}\*")
 LARGEST = 1_000_000
 MOST_LIMITS = 8
 """How many limits a task may have."""
-ATTEMPT, TASK, RUN = KEEPS = "attempt", "task", "run"
+ATTEMPT, TASK = KEEPS = "attempt", "task"
 QUOTA = "quota:"
 """With the name of an owner behind it, the limit of that owner's tasks. Without a quota it has no bound."""
 _MOST_PROBLEMS = 10
@@ -95,7 +95,7 @@ class Share(NamedTuple):
 
 
 def written(uses: Iterable[Use]) -> str:
-    """Write the limits of a task as one word: `licence,tape*2,writer!run`."""
+    """Write the limits of a task as one word: `licence,tape*2,writer!task`."""
     return ",".join(
         name + f"*{weight}" * (weight != 1) + f"!{keep}" * (keep != ATTEMPT) for name, weight, keep in sorted(uses)
     )

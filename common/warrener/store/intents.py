@@ -31,8 +31,6 @@ class Intent:
 
 REOPENING = frozenset({"retry", "rerun", "skip"})
 """The intents that let an ended run go on."""
-REMAKE = "remake"
-"""The intervention of a scheduler in a run whose site is lost. Its detail has `count` and the first `tasks`."""
 TICKET = "ticket"
 """The field of a detail by which a gateway recognises the intervention that came of its intent."""
 EVERYTHING = '{"everything":true}'

@@ -25,11 +25,8 @@ class LimitRow:
     rate: StartRate | None = None
 
 
-WHOLE_RUN = -1
-
-
 class KeptLimit(NamedTuple):
-    """A limit that a task keeps beyond its attempt; or its run does, if `n` is `WHOLE_RUN`."""
+    """A limit that a task keeps beyond its attempt."""
 
     run: RunId
     n: int
@@ -114,7 +111,7 @@ class Limits(Protocol):
         ...
 
     def kept(self, shards: Collection[int] | None = None) -> Sequence[KeptLimit]:
-        """Return the limits that the tasks and runs of some shards keep, or of all; the oldest first."""
+        """Return the limits that the tasks of some shards keep, or of all; the oldest first."""
         ...
 
     def holds(self) -> Sequence[Hold]:
@@ -172,7 +169,7 @@ def less_holds(rows: Iterable[LimitRow], holds: Iterable[Hold]) -> dict[str, int
 
 
 def taken(in_flight: Iterable[Standing], kept: Iterable[KeptLimit]) -> Counter[str]:
-    """Return how much of each limit some attempts take, and some tasks and runs keep."""
+    """Return how much of each limit some attempts take, and some tasks keep."""
     used: Counter[str] = Counter()
     for one in in_flight:
         for name, weight, keep in uses_of(limits_in(one.line)):

@@ -445,7 +445,7 @@ kept_limits = Table(
     "kept_limits",
     metadata,
     Column("run", Text, nullable=False),
-    Column("n", Integer, nullable=False),  # -1: the run itself keeps it
+    Column("n", Integer, nullable=False),
     Column("name", Text, nullable=False),
     Column("weight", Integer, nullable=False),
     Column("shard", SmallInteger, nullable=False),

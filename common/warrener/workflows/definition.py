@@ -16,7 +16,7 @@ from typing import Any, Self, TypeVar
 from warrener.errors import InvalidWorkflow
 from warrener.kinds import WITHOUT_WORKERS, Kind
 from warrener.lanes import limits_in
-from warrener.rules.limits import RUN, Use, uses_of
+from warrener.rules.limits import Use, uses_of
 from warrener.values.json_text import Json, compact, in_letters
 from warrener.values.problems import (
     Path,
@@ -54,7 +54,7 @@ from warrener.workflows.planning import (
     try_fixed_courses,
 )
 from warrener.workflows.recent import Recent
-from warrener.workflows.run_limits import cached_behind_kept, concurrency_key, with_limits
+from warrener.workflows.run_limits import concurrency_key, with_limits
 from warrener.workflows.templates.filters import Effort
 from warrener.workflows.templates.templates import (
     RUN_FIELDS,
@@ -168,8 +168,7 @@ class Definition:
         if not accepted:
             try_fixed(tasks, problems)
             _check_starts(definition, None if told else workflow, problems, is_inner=known is not None)
-        problems.extend(_wrong_limits(tasks, children))
-        problems.extend(cached_behind_kept(tasks))
+        problems.extend(_inner_concurrency(children))
         whole = _whole(tasks, children)
         if known is None and whole > MOST_WITHIN and not accepted:
             says = f"with the workflows that it runs, it has {whole:,} tasks; {MOST_WITHIN:,} are taken at most"
@@ -201,7 +200,7 @@ class Definition:
         known: dict[str, dict[str, Json]] = {"params": filled, "run": self._run_fields(run)}
         work = work or Effort()
         tasks, size = plan_tasks(self._tasks, known, run.priority, work)
-        if self.limits and any(use.keep == RUN or use.name.endswith("*") for use in self.limits):
+        if any(use.name.endswith("*") for use in self.limits):
             tasks = with_limits(tasks, known, work)
         return Plan(self.name, self.version, self.digest, filled, tasks, size, run, self.classes)
 
@@ -260,14 +259,11 @@ def _classes(tasks: Sequence[ParsedTask], children: Mapping[str, Definition]) ->
     return own.union(*(child.classes for child in children.values()))
 
 
-def _wrong_limits(tasks: Sequence[ParsedTask], children: Mapping[str, Definition]) -> Iterator[Problem]:
-    """Yield the workflows within another one that could wait for it."""
-    kept = {use.name for use in _limits(tasks, {}) if use.keep == RUN} if children else set()
+def _inner_concurrency(children: Mapping[str, Definition]) -> Iterator[Problem]:
+    """Yield a problem for each sub-workflow with `concurrency`: it could wait for its own parent."""
     for name, child in children.items():
         if child.concurrency is not None:
             yield Problem(("workflows", name, "concurrency"), "only the outermost workflow has it; use limits here")
-        for limit in sorted(kept & {use.name for use in child.limits}):
-            yield Problem(("workflows", name), f"it would wait for the limit {limit}, which the run around it keeps")
 
 
 def _digest(definition: dict[str, Any], children: Mapping[str, Definition]) -> str:

@@ -93,7 +93,7 @@ _LIMIT: Schema = {
                 "name": _text("Its name."),
                 "weight": {"type": "integer", "minimum": 1, "default": 1, "description": "How much of it is taken."},
                 "keep": {
-                    "enum": ["attempt", "task", "run"],
+                    "enum": ["attempt", "task"],
                     "default": "attempt",
                     "description": "Until the end of what.",
                 },
@@ -124,8 +124,8 @@ _GENERAL: Schema = {
         "description": "What happens when its worker is lost: placed anew, held for a person, or failed.",
     },
     "on_site_lost": {
-        "enum": ["wait", "remake", "fail"], "default": "wait",
-        "description": "What happens when its run's site is lost: it waits, runs again at another site, or fails.",
+        "enum": ["wait", "fail"], "default": "wait",
+        "description": "What happens when its run's site is lost: it waits, or it fails.",
     },
     "limits": {
         "anyOf": [_LIMIT, {"type": "array", "items": _LIMIT, "maxItems": 8}],
@@ -249,7 +249,6 @@ _TASK: Schema = {
     },
     "added_by": _text("The name of the task that this one was added by; Warrener writes it."),
     "cleanup": _of("It cleans up after that task, once everything that needs the task has ended."),
-    "undo": _of("It undoes that task if the run fails, before the tasks of finally."),
     "abort_on": {
         **_object(
             {

@@ -9,7 +9,7 @@ from warrener.lanes import Lane
 from warrener.rules.limits import Portion
 from warrener.states import State
 from warrener.store import Changes, Store, Transaction
-from warrener.store.limits import WHOLE_RUN, Bucket, Charge, Hold, Holder, KeptLimit, LimitRow, Standing
+from warrener.store.limits import Bucket, Charge, Hold, Holder, KeptLimit, LimitRow, Standing
 
 
 async def test_a_limit_takes_the_place_of_the_one_before(store: Store) -> None:
@@ -68,7 +68,7 @@ async def test_transactions_that_wait_for_their_turn_miss_no_change_of_a_portion
 
 
 async def test_kept_limits_and_holds_come_and_go(store: Store) -> None:
-    kept, hold = KeptLimit(RUN, WHOLE_RUN, "tape", 2, 1, NOW), Hold("h", "tape", 1, "anna", "", NOW, NOW + DAY)
+    kept, hold = KeptLimit(RUN, 0, "tape", 2, 1, NOW), Hold("h", "tape", 1, "anna", "", NOW, NOW + DAY)
     await store.transact(lambda tx: tx.write(Changes(kept=[kept])))
     await store.transact(lambda tx: tx.limits.hold(hold))
     assert await store.read(lambda tx: (tx.limits.kept([1]), tx.limits.kept([2]))) == ([kept], [])

@@ -9,7 +9,6 @@ import pytest
 
 from mill import Mill
 from rig import call, job, jobber
-from warrener.store.limits import LimitRow
 
 TODAY = {"workflow": "up", "runs": "TODAY"}
 TASK_OR_ITEM = pytest.mark.parametrize(("more", "key"), [({}, "k"), ({"for_each": ["k"]}, "{{ item }}")])
@@ -90,36 +89,6 @@ def test_a_result_is_not_kept_under_the_key_of_other_work(mill: Mill, how: str) 
     other = mill.begin({"a": {"cache": True, "job": {"argv": ["echo", "old"]}}})
     mill.end(output="old")
     assert mill.task(other).output == '"old"'
-
-
-@pytest.mark.parametrize("is_inner", [False, True])
-def test_a_follower_works_by_itself_once_its_run_takes_the_limit_of_its_leader(mill: Mill, *, is_inner: bool) -> None:
-    mill.do(lambda tx: tx.limits.set(LimitRow("tape", 1, "anna", "", mill.now)))
-    mill.crash()
-    runs = [mill.begin({"a": call(limits="tape")}), mill.begin({"a": call(cache=True, limits="tape")})]
-    follower = {"workflow": "inner"} if is_inner else call(cache=True)
-    top = {"workflows": {"inner": {"tasks": {"c": call(cache=True)}}}} if is_inner else {}
-    runs += [mill.begin({"a": call(limits={"name": "tape", "keep": "run"}), "b": follower}, top=top)]
-    mill.wish(runs[1], "pause")
-    mill.end()
-    mill.later()
-    mill.wish(runs[1], "resume")
-    for _ in range(4):
-        mill.end()
-        mill.later()
-    assert [mill.run(run).state for run in runs] == ["succeeded"] * 3
-
-
-def test_a_run_that_keeps_a_limit_does_not_follow_a_leader_that_waits_for_it(mill: Mill) -> None:
-    mill.do(lambda tx: tx.limits.set(LimitRow("tape", 1, "anna", "", mill.now)))
-    mill.crash()
-    tape = {"name": "tape", "keep": "run"}
-    runs = [mill.begin({"a": call(limits=tape), "b": call(needs=["a"], cache=True)})]
-    runs += [mill.begin({"a": call(cache=True, limits="tape")})]
-    for _ in range(4):
-        mill.end()
-        mill.later()
-    assert [mill.run(run).state for run in runs] == ["succeeded"] * 2
 
 
 def test_inner_workflows_of_one_name_have_the_scopes_of_their_outer_ones(mill: Mill) -> None:

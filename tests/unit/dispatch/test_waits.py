@@ -208,7 +208,6 @@ def test_a_person_opens_a_circuit_until_a_person_closes_it(mill: Mill) -> None:
         ({"awaits": {"dataset": "a/{{ day }}"}}, "unknown name 'day'"),
         ({"awaits": {"event": "x", "lookback": 1}}, "did you mean 'look_back'"),
         ({"args": GOT}, "unknown name 'awaited'"),
-        ({"cache": True, "limits": {"name": "db", "keep": "run"}}, "wait for a leader"),
         ({"cache": "7d"}, "{ttl: 7d}"),
         ({"awaits": {"file": "/in/*.csv"}}, "knows no *"),
         ({"produces": "loop/1"}, "loop → w → loop"),

@@ -355,11 +355,12 @@ CALL = {"call": {"function": "a.b"}}
         lambda n: workflow({"t0": {**CALL, "for_each": [1]}} | {
             f"t{i}": {**CALL, "needs": [{"task": f"t{i - 1}", "each": True}]} for i in range(1, n)}),
         lambda n: workflow(
-            {f"t{i}": CALL for i in range(n // 2)} | {f"u{i}": {**CALL, "undo": {"of": f"t{i}"}} for i in range(n // 2)}
+            {f"t{i}": CALL for i in range(n // 2)}
+            | {f"u{i}": {**CALL, "cleanup": {"of": f"t{i}"}} for i in range(n // 2)}
             | {"mid": {**CALL, "needs": [f"t{i}" for i in range(n // 2)]}}
             | {f"v{i}": {**CALL, "needs": ["mid", *(f"v{j}" for j in range(max(0, i - 20), i))]} for i in range(n)}),
     ],
-    ids=["chain", "circle", "fan", "needs", "parameters", "fields", "missing", "maps", "undoing"],
+    ids=["chain", "circle", "fan", "needs", "parameters", "fields", "missing", "maps", "cleanups"],
 )  # fmt: skip
 def test_four_times_the_workflow_takes_at_most_six_times_as_long(make):
     definitions = {size: make(size) for size in (300, 1_200)}
@@ -806,3 +807,16 @@ def test_an_inner_workflow_with_a_problem_is_not_called_missing() -> None:
     above, within = refusal.value.problems
     assert above == "tasks.one.workflow: its workflow sub has a problem, named beside this one"
     assert "say approve on the task that has to wait" in within
+
+
+@pytest.mark.parametrize(
+    ("fields", "says"),
+    [
+        ({"undo": {"of": "a"}}, "unknown field"),
+        ({"limits": {"name": "tape", "keep": "run"}}, "expected attempt or task"),
+        ({"on_site_lost": "remake"}, "tasks.b.on_site_lost: expected"),
+    ],
+)
+def test_removed_features_are_rejected(fields, says):
+    with pytest.raises(InvalidWorkflow, match=says):
+        Definition.parse(workflow({"a": CALL, "b": {**CALL, **fields}}))

@@ -45,8 +45,6 @@ def test_a_class_fills_only_the_fields_that_nobody_wrote() -> None:
 
 def test_no_task_gets_around_the_bounds_of_classes() -> None:
     assert planned({"class": "io", "limits": "disk"}).lane == "disk*2@job"
-    with pytest.raises(InvalidWorkflow, match="no run may keep it"):
-        planned({"class": "io", "limits": {"name": "disk", "keep": "run"}})
     with pytest.raises(InvalidWorkflow, match="more than the class batch allows: 6"):
         planned({"class": "batch", "priority": 9})
     file = read_scheduling({"classes": {"urgent": {"allow": []}, **{f"c{n}": {} for n in range(12)}}})

@@ -90,7 +90,7 @@ class _Sharing(Submitting):
                 both = ["tape", {"name": "seat", "weight": 3}]
                 tasks = {"a": self._job("-s seat", limits="seat"), "b": self._job("tape", "seat", limits=both)}
             case "kept":
-                limit = {"name": "tape", "keep": rng.choice(("task", "run"))}
+                limit = {"name": "tape", "keep": "task"}
                 tasks = {"a": self._job("tape", limits=limit), "b": self._job("tape", limits=limit, needs=["a"])}
             case "gpus":
                 tasks = {name: self._job("gpu-${CUDA_VISIBLE_DEVICES:?}", gpus=1) for name in "abcd"}

@@ -166,7 +166,7 @@ class NeedView(View):
     condition: Text = Field(
         default="succeeded",
         description="What lets it run: `succeeded`, `failed`, `done`, `skipped`, or `case:many,few`; `each`: item by"
-        " item; `began`, `well` and `over` are those of clean-ups and of what undoes others.",
+        " item; `well` links two such items; `began` and `over` are the conditions of cleanup tasks.",
     )
 
 

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from functools import partial
 
 from warrener.dispatch.conditions.findings import Fields, Inquiry, WaitFinding
-from warrener.dispatch.topics import CACHE, KEPT, task_name
-from warrener.ids import RunId, TaskRef
-from warrener.rules.limits import RUN, uses_of
+from warrener.dispatch.topics import CACHE, task_name
+from warrener.ids import TaskRef
+from warrener.rules.limits import uses_of
 from warrener.states import FINAL, IN_FLIGHT
 from warrener.store.dispatch import LOAN, ResultRow, WaitRow, WakeReason
-from warrener.store.limits import WHOLE_RUN
 from warrener.values.zones import SECOND
 
 
@@ -19,12 +18,11 @@ def look_at_cache(inquiry: Inquiry, wait: WaitRow, asked: Fields, progress: Fiel
     """Return the result of a key, or follow its leader, or lead.
 
     `asked["gone"]` names a result whose files are gone, and `asked["counted"]` how its hit was counted.
-    `asked["around"]` are the runs that the run of the task works for.
     """
     journal, key, counted = inquiry.journal, asked["key"], progress.get("counted", asked.get("counted"))
     result = inquiry.once((CACHE, key), partial(journal.rows.results.one, key))
     if result is not None and result.output is None:
-        return _follow(inquiry, wait, [wait.run, *asked.get("around", ())], result, counted)
+        return _follow(inquiry, wait, result, counted)
     is_gone = result is not None and result.ticket == asked.get("gone")
     if result is not None and not is_gone and wait.at - result.at < asked["ttl"] * SECOND:
         progress = _count(inquiry, wait, counted, counted or "returned")
@@ -40,27 +38,23 @@ def look_at_cache(inquiry: Inquiry, wait: WaitRow, asked: Fields, progress: Fiel
     return WaitFinding(WakeReason.LEAD, says, None, _count(inquiry, wait, counted, "executed"))
 
 
-def _follow(
-    inquiry: Inquiry, wait: WaitRow, runs: Sequence[RunId], result: ResultRow, counted: str | None
-) -> WaitFinding:
-    """Follow a leader, unless it may wait for a limit that the follower or its `runs` keep: neither would go on."""
+def _follow(inquiry: Inquiry, wait: WaitRow, result: ResultRow, counted: str | None) -> WaitFinding:
+    """Follow a leader, unless it may wait for a limit that the follower keeps: neither would go on."""
     ref, name = TaskRef(result.run, result.n), f"{result.run}/{result.task}"
     leader = inquiry.once(ref, partial(inquiry.journal.tx.tasks.load, [ref])).get(ref)
     interests = [(CACHE, result.key), (LOAN, task_name(ref))]
     if leader is not None and (uses := uses_of(leader.limits)):
-        needed = {use.name for use in uses if (result.run, use.keep) != (wait.run, RUN)}
-        if leader.state not in IN_FLIGHT | FINAL and _keeps_any(inquiry, wait, runs, needed):
+        needed = {use.name for use in uses}
+        if leader.state not in IN_FLIGHT | FINAL and _keeps_any(inquiry, wait, needed):
             says = f"it works by itself, as it keeps a limit that {name} needs for the same work"
             return WaitFinding(WakeReason.LEAD, says, None, _count(inquiry, wait, counted, "executed"))
-        interests += [(KEPT, run) for run in runs]
     says = f"the same work, which runs in {name}"
     return WaitFinding(None, says, None, _count(inquiry, wait, counted, "waited"), interests)
 
 
-def _keeps_any(inquiry: Inquiry, wait: WaitRow, runs: Sequence[RunId], names: Collection[str]) -> bool:
-    kept = inquiry.once(KEPT, lambda: {(one.run, one.n, one.name) for one in inquiry.journal.tx.limits.kept()})
-    keepers = [(wait.run, wait.n), *((run, WHOLE_RUN) for run in runs)]
-    return any((*keeper, name) in kept for keeper in keepers for name in names)
+def _keeps_any(inquiry: Inquiry, wait: WaitRow, names: Collection[str]) -> bool:
+    kept = inquiry.once("kept limits", lambda: {(one.run, one.n, one.name) for one in inquiry.journal.tx.limits.kept()})
+    return any((wait.run, wait.n, name) in kept for name in names)
 
 
 def _count(inquiry: Inquiry, wait: WaitRow, before: str | None, now: str) -> Fields:

@@ -15,7 +15,7 @@ from warrener.workflows.fields.placement import Prefer, Requires, Spread, Togeth
 OnLost = Literal["retry", "hold", "fail"]
 Within = Literal["path", "fifo", "lifo"]
 GraceFrom = Literal["ready", "run", "logical"]
-OnSiteLost = Literal["wait", "remake", "fail"]
+OnSiteLost = Literal["wait", "fail"]
 APPROVED = "approved"
 """The cause that a task has for a moment, between a person's answer and its line."""
 
@@ -81,8 +81,6 @@ class Policy(BaseModel):
     """Whether it began before its run was given another form, which it takes when it runs again."""
     aborted: bool | None = None
     """Whether it has aborted its run, and that stands; None: nothing was noted."""
-    undoes: bool = False
-    """Whether it undoes another task if the run has failed."""
     outlives: bool = False
     """Whether its attempt goes on without its worker, and without a lease, as in a batch system."""
     repeats: bool = False
@@ -120,7 +118,7 @@ class Policy(BaseModel):
 
 
 _Word = Literal[
-    "allow_failure", "recovers", "closes", "decides", "groups", "abort_on", "cleans", "cleaned", "outdated", "undoes",
+    "allow_failure", "recovers", "closes", "decides", "groups", "abort_on", "cleans", "cleaned", "outdated",
     "outlives", "repeats", "continue_exit", "adds", "portable", "together", "dispatched", "own",
 ]  # fmt: skip
 

@@ -63,7 +63,7 @@ def _use(one: Json) -> Use:
     if type(weight) is not int or not 1 <= weight <= LARGEST:
         raise ValueError(f"the weight of {printable(name)} is a whole number from 1 to {LARGEST:,}, got {show(weight)}")
     if keep not in KEEPS:
-        raise ValueError(f"a limit is kept for the attempt, the task or the run, got {show(keep)}")
+        raise ValueError(f"keep: expected attempt or task, got {show(keep)}")
     return Use(name, weight, keep)
 
 
@@ -163,7 +163,6 @@ class TaskFields(Defaults):
     added_by: str | None = None
     repeat: Repeat | None = None
     cleanup: OfTask | None = None
-    undo: OfTask | None = None
     group: str | None = Field(default=None, min_length=1, max_length=128)
     description: str = ""
     env: Any = None
@@ -196,7 +195,7 @@ class WrittenTask:
     for_each: ForEachFields | None = None
     """The items that it runs for, each once."""
     of: str | None = None
-    """The task that it cleans up after, or undoes; its policy says which."""
+    """The task that it cleans up after."""
     repeat: Repeat | None = None
     behind: Behind | None = None
     """The map whose items it follows."""

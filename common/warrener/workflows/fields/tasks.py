@@ -169,8 +169,7 @@ class TaskReader:
         when = None if task.when is True else str(task.when).lower() if task.when is False else task.when
         each = None if task.for_each is None else read_for_each(task.for_each, (*path, "for_each"), self.problems)
         self.problems.extend(Problem((*path, field), says) for field, says in _clashes(task, kind, closes=closes))
-        of = task.cleanup or task.undo
-        named = None if of is None else of.of
+        named = None if task.cleanup is None else task.cleanup.of
         return WrittenTask(
             name, kind, lane, section, (), task.priority, task.weight, policy, when, each, named, task.repeat,
             said=frozenset(task.model_fields_set & {"priority", "retry"}), data=data,
@@ -243,8 +242,8 @@ def _clashes(task: TaskFields, kind: Kind, *, closes: bool) -> Iterator[tuple[st
         yield "repeat", "it goes with env, stage, job, call and workflow, and not with for_each"
     if task.adds and (task.for_each is not None or task.repeat is not None or kind in _ONCE):
         yield "adds", "a task adds others once: it has no for_each and no repeat, and does some work"
-    if (task.cleanup or task.undo) and (closes or (task.cleanup and task.undo)):
-        yield "cleanup" if task.cleanup else "undo", "a task belongs to one of cleanup, undo and finally"
+    if task.cleanup and closes:
+        yield "cleanup", "a task cannot be both a cleanup task and a task of finally"
 
 
 def _says(raw: Json) -> str:
@@ -288,12 +287,11 @@ def _policy(task: TaskFields, section: Mapping[str, Json], *, closes: bool) -> P
         on_site_lost=task.on_site_lost,
         portable=bool((task.site or section.get("target")) and (section.get("inputs") or section.get("outputs"))),
         once=section.get("once") is True,
-        join=Join.NONE_FAILED if task.cleanup or task.undo else task.join,
+        join=Join.NONE_FAILED if task.cleanup else task.join,
         recovers=task.recovers,
         allow_failure=task.allow_failure,
-        closes=closes or task.undo is not None,
+        closes=closes,
         cleans=task.cleanup is not None,
-        undoes=task.undo is not None,
         repeats=task.repeat is not None,
         adds=task.adds,
         continue_exit=_continue_exit(section),

@@ -159,7 +159,7 @@ def edges_of(
         if maker not in numbers:
             says = f"there is no task '{printable(maker)}'"
             problems.append(Problem((*task.place, "for_each", "made_by"), says, maker, numbers))
-    if task.policy.closes and not task.policy.undoes:
+    if task.policy.closes:
         awaited, states = awaited.intersection(workflow.closing), states.intersection(workflow.closing)
     elif asks.so_far:
         says = f"run.{min(asks.so_far)}: only a task of finally knows how its run went; name this one in finally"
@@ -173,7 +173,7 @@ def edges_of(
                 problems.extend(unknown_case(workflow.tasks[numbers[name]], condition, place))
         elif len(problems) <= ENOUGH:
             problems.append(Problem(place, f"there is no task '{name}'", name, numbers))
-    for name in sorted(states - {need.task for need in task.needs}):
+    for name in sorted(states - {task.of, *(need.task for need in task.needs)}):
         says = (
             f"tasks.{name}.state: add '{name}' to needs, and say which of its ends are meant: {{task: {name}, on: …}}"
         )

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from warrener.errors import InvalidWorkflow
 from warrener.kinds import MAX_OUTPUT_BYTES, Kind
 from warrener.rules.behind import all_behind, successors_of
-from warrener.rules.joins import BEGAN, EACH, WELL
+from warrener.rules.joins import BEGAN, EACH
 from warrener.states import State
 from warrener.values.json_text import Json, compact, in_letters
 from warrener.values.problems import printable
@@ -96,12 +96,12 @@ def done_in(plan: Plan, states: Mapping[str, State], began: Collection[str]) -> 
 def _again(plan: Plan, begin: Iterable[int], began: Collection[str]) -> set[int]:
     """Return these tasks, everything that follows them, and what has to be done anew for that.
 
-    Such are a map whose items another one follows, and a task that was cleaned up or undone.
+    Such are a map whose items another one follows, and a task that was cleaned up.
     """
     followers = successors_of([task.needs for task in plan.tasks])
 
     def behind(n: int) -> Iterator[int]:
-        anew = (EACH, BEGAN, WELL) if plan.tasks[n].name in began else (EACH,)
+        anew = (EACH, BEGAN) if plan.tasks[n].name in began else (EACH,)
         yield from followers[n]
         yield from (need for need, condition in plan.tasks[n].conditions.items() if condition in anew)
 

@@ -78,7 +78,6 @@ class Task:
     added_by: str | None = None
     repeat: Mapping[str, Any] | None = None
     cleanup: Mapping[str, Any] | None = None
-    undo: Mapping[str, Any] | None = None
     abort_on: Mapping[str, Any] | None = None
     decides: bool | None = None
     group: str | None = None
@@ -164,7 +163,7 @@ class Task:
 
 _FIELDS = (
     "description", "join", "when", "recovers", "allow_failure", "for_each", "delay", "approve", "adds", "repeat",
-    "cleanup", "undo", "abort_on", "decides", "group", "priority", "weight", "timeout", "lease", "grace", "deadline",
+    "cleanup", "abort_on", "decides", "group", "priority", "weight", "timeout", "lease", "grace", "deadline",
     "expect", "retry", "on_lost", "on_site_lost", "limits", "site", "requires", "prefer", "spread", "together",
     "grace_from", "deadline_at", "added_by", "env", "stage", "job", "call", "switch", "workflow", "params",
     "framework", "awaits", "produces", "cache", "defer",

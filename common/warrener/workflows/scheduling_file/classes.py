@@ -10,7 +10,7 @@ from typing import Any
 from warrener.errors import InvalidWorkflow
 from warrener.kinds import WITHOUT_WORKERS, Kind
 from warrener.lanes import limits_in
-from warrener.rules.limits import ATTEMPT, QUOTA, RUN, Use, uses_of
+from warrener.rules.limits import ATTEMPT, QUOTA, Use, uses_of
 from warrener.values.problems import meant
 from warrener.workflows.planning import Plan, RunFacts, TaskPlan
 from warrener.workflows.run_limits import with_uses
@@ -68,19 +68,16 @@ def _changed(task: TaskPlan, run: RunFacts, rule: ClassRule, file: Scheduling) -
         raise InvalidWorkflow([f"{where}: {priority} is more than the class {name} allows: {most}"])
     policy = task.policy.model_copy(update={"task_class": name, **_filled(task, fields)})
     quota = [] if file.quota(run.owner).max_running is None else [Use(QUOTA + run.owner, 1)]
-    lane = with_uses(task.lane, [*_limits(task, name, fields), *quota])
+    lane = with_uses(task.lane, [*_limits(task, fields), *quota])
     text = policy.model_dump_json(exclude_defaults=True)
     return {"lane": lane, "priority": priority, "policy": policy, "policy_text": text}
 
 
-def _limits(task: TaskPlan, name: str, fields: ClassFields) -> Iterator[Use]:
+def _limits(task: TaskPlan, fields: ClassFields) -> Iterator[Use]:
     """Yield the limits of a class. A task that names one of them may take more of it, or for longer, and never less."""
     own = {use.name: use for use in uses_of(limits_in(task.lane))}
     for use in fields.limits:
         its = own.get(use.name, use)
-        if its.keep == RUN:
-            says = f"each task of the class {name} takes {use.name} by itself, so no run may keep it"
-            raise InvalidWorkflow([f"tasks.{task.name}.limits: {says}"])
         yield Use(use.name, max(use.weight, its.weight), use.keep if its.keep == ATTEMPT else its.keep)
 
 

@@ -14,7 +14,7 @@ from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator, mod
 from warrener.errors import InvalidWorkflow
 from warrener.ids import is_name
 from warrener.messages.wire import NameText
-from warrener.rules.limits import LARGEST, QUOTA, RUN
+from warrener.rules.limits import LARGEST, QUOTA
 from warrener.rules.retries import Duration, PositiveDuration, Retry
 from warrener.rules.shares import OTHERS
 from warrener.store import Transaction
@@ -107,8 +107,8 @@ class ClassFields(Written):
 
     @model_validator(mode="after")
     def _suits_every_task(self) -> Self:
-        if any(OPEN in use.name or use.keep == RUN for use in self.limits):
-            raise ValueError("the limits of a class have no templates, and no run keeps them")
+        if any(OPEN in use.name for use in self.limits):
+            raise ValueError("the limits of a class have no templates")
         if self.retry is not None and (self.retry.grow or self.retry.change):
             raise ValueError("`grow` and `change` of a retry belong into the task")
         return self

@@ -200,5 +200,5 @@ def _show(what: str, tasks: Sequence[LimitTask]) -> None:
     from warrener_services.cli.screen import ago, show_table
 
     if tasks:
-        rows = [(str(n), f"{one.run}/{one.task}".removesuffix("/"), ago(one.since)) for n, one in enumerate(tasks, 1)]
+        rows = [(str(n), f"{one.run}/{one.task}", ago(one.since)) for n, one in enumerate(tasks, 1)]
         show_table(("#", what, "SINCE"), rows, right=("#",))

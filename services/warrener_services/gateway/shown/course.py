@@ -20,7 +20,6 @@ from warrener.rules.joins import Join
 from warrener.states import FINAL, Move, State
 from warrener.store import Transaction
 from warrener.store.dispatch import WaitRow
-from warrener.store.intents import REMAKE, Intervention
 from warrener.store.maps import MapRow
 from warrener.store.runs import RunRow
 from warrener.store.tasks import AttemptRow, TaskRow
@@ -41,8 +40,6 @@ class Around:
 
     full: Mapping[str, Sequence[TaskRow]] = field(default_factory=dict)
     maps: Mapping[TaskRef, MapRow] = field(default_factory=dict)
-    remake: Intervention | None = None
-    """The last word of its scheduler on a lost site."""
     waits: Mapping[str, WaitRow] = field(default_factory=dict)
     circuits: Mapping[str | None, Circuit] = field(default_factory=dict)
 
@@ -72,14 +69,13 @@ def around_of(tx: Transaction, run: RunRow, tasks: Sequence[TaskRow]) -> Around:
         for group in full.keys() & policy_of(row.policy).groups:
             full[group].append(row)
     maps = tx.maps.load([task.ref for task in tasks if task.state is State.DEFERRED])
-    done = tx.intents.interventions(run.id) if run.site else ()
     waits = tx.dispatch.waits.get(
         f"{task_name(one.ref)}/{sort}" for one in tasks if is_said(one.policy, "dispatched") for sort in WAIT_SORTS
     )
     circuits = tx.dispatch.circuits.get(
         filter(None, (circuit_of(one.lane) for one in tasks if one.state is State.READY))
     )
-    return Around(full, maps, next((one for one in reversed(done) if one.what == REMAKE), None), waits, circuits)
+    return Around(full, maps, waits, circuits)
 
 
 def map_before(tx: Transaction, run: RunRow, name: str) -> str | None:
@@ -117,8 +113,6 @@ def _closing(task: TaskRow, run: RunRow) -> str:
         return ""
     left = run.unfinished - run.closing
     others = f"waits for the end of the run's work: {left:,} {'task is' if left == 1 else 'tasks are'} not finished"
-    if is_said(task.policy, "undoes"):
-        return f"It undoes another task if the run fails, and {others}."
     return f"It belongs to `finally`, and {others}."
 
 

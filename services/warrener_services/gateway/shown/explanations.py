@@ -5,7 +5,6 @@ Pure: the gateway brings the rows and the workers it has heard.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 
@@ -17,7 +16,6 @@ from warrener.messages.usage import KnownProgress
 from warrener.rules.ordering import NEVER
 from warrener.runs import RunState, site_name
 from warrener.states import State
-from warrener.store.intents import Intervention
 from warrener.store.runs import RunRow
 from warrener.store.tasks import AttemptRow, TaskRow, failed_tries
 from warrener.workflows.fields.policy import policy_of
@@ -53,12 +51,11 @@ def why(  # noqa: PLR0911, PLR0917 - a sentence for each state
     target says there for what.
     """
     around = around or Around()
-    remade = _remade(task, upstream, around.remake, now)
     match task.state:
         case State.WAITING:
-            return why_waiting(task, run, upstream, attempts, around, now) + remade
+            return why_waiting(task, run, upstream, attempts, around, now)
         case State.DEFERRED:
-            return (why_blocked(task, around, now) or why_deferred(task, run, around, now)) + remade
+            return why_blocked(task, around, now) or why_deferred(task, run, around, now)
         case State.READY:
             if paused := (outlook and outlook.paused(names_of_task(task, run.owner))) or around.blockage(task):
                 return f"It is ready{_since_ready(task, now)}, but {paused}."
@@ -71,11 +68,11 @@ def why(  # noqa: PLR0911, PLR0917 - a sentence for each state
             )
             ready += f" Besides, {rates}." if rates else ""
             ready += "" if outlook is None else outlook.standing(task, run)
-            return ready + (_stranded(task, run, workers, around.remake) or remade)
+            return ready + _stranded(task, run, workers)
         case State.ORDERED:
             return _ordered(task, now)
         case State.RUNNING:
-            return _running(task, attempts, workers, now, says) + remade + around.waited(task)
+            return _running(task, attempts, workers, now, says) + around.waited(task)
         case State.UNREACHABLE:
             return _unreachable(task, workers, now)
         case State.CANCELLING:
@@ -200,38 +197,17 @@ def _make_again(run: RunRow, upstream: Sequence[TaskRow]) -> str:
 
 
 def _waits_for_site(task: TaskRow, run: RunRow, workers: Sequence[WorkerView]) -> bool:
-    """Tell whether the site of a run is silent, and a task would leave it or fail in the end."""
+    """Tell whether the site of a run is silent, and the task will fail if it stays silent."""
     policy, site = policy_of(task.policy), site_name(run.site)
     is_heard = any(one.site == site and one.kind in SITE_BOUND and one.state == "up" for one in workers)
     return policy.on_site_lost != "wait" and bool(site) and (task.lane in BOUND or policy.portable) and not is_heard
 
 
-def _stranded(task: TaskRow, run: RunRow, workers: Sequence[WorkerView], remake: Intervention | None) -> str:
-    """Say what `on_site_lost` will do about a silent site, or what stands in its way."""
-    says, site = policy_of(task.policy).on_site_lost, site_name(run.site)
+def _stranded(task: TaskRow, run: RunRow, workers: Sequence[WorkerView]) -> str:
+    """Explain what `on_site_lost: fail` will do about a silent site."""
     if not _waits_for_site(task, run, workers):
         return ""
-    if says == "remake" and remake is not None and remake.problem:
-        return f" The remake of {_chain(remake) or 'its run'} is held back: {remake.problem}."
-    then = "the task fails" if says == "fail" else "the files that its run needs are made again at another site"
-    return f" If site {site} is silent for WARRENER_SITE_LOST_AFTER, {then}."
-
-
-def _remade(task: TaskRow, upstream: Sequence[TaskRow], remake: Intervention | None, now: datetime) -> str:
-    """Name the chain, for a task that belongs to it or waits for it."""
-    if remake is None or remake.problem:
-        return ""
-    near = {row.name for row in (task, *upstream) if row.state is not State.SUCCEEDED}
-    if near.isdisjoint(json.loads(remake.detail or "{}").get("tasks", ())):
-        return ""
-    return f" The remake of {_chain(remake)} began at {clock(remake.at, now)}: {remake.reason}."
-
-
-def _chain(remake: Intervention) -> str:
-    detail = json.loads(remake.detail or "{}")
-    names = detail.get("tasks", [])
-    more = detail.get("count", 0) - len(names)
-    return ", ".join(names) + (f" and {more:,} more" if more > 0 else "")
+    return f" If site {site_name(run.site)} is silent for WARRENER_SITE_LOST_AFTER, the task fails."
 
 
 def _crowded(task: TaskRow, alive: Sequence[WorkerView]) -> str:

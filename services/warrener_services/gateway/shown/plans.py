@@ -16,7 +16,7 @@ from warrener.client.views.scheduling import PlannedTask, PlanView
 from warrener.kinds import WITHOUT_WORKERS, Kind
 from warrener.lanes import Lane, lane_in, limits_in
 from warrener.rules.behind import successors_of
-from warrener.rules.limits import ATTEMPT, RUN, entry_of, uses_of
+from warrener.rules.limits import ATTEMPT, entry_of, uses_of
 from warrener.rules.placing.cached import cache_keys
 from warrener.rules.upward_rank import upward_ranks
 from warrener.store.runs import RunRow
@@ -120,8 +120,8 @@ def _bounds(outlook: Outlook, plan: Plan, lengths_s: Sequence[float]) -> Iterato
     for task in plan.tasks:
         items = task.section.get("for_each", {}).get("size", 1)
         work[lane_in(task.lane)] += items * task.weight * lengths_s[task.n]
-        for name, weight, keep in uses_of(limits_in(task.lane)):
-            taken[name] += items * weight * lengths_s[task.n] * (keep != RUN)
+        for name, weight, _ in uses_of(limits_in(task.lane)):
+            taken[name] += items * weight * lengths_s[task.n]
             starts[name] += items
     for lane, slot_s in work.items():
         if slots := sum(one.whole.slots for one in outlook.places(lane) if outlook.by_name[one.worker].state == "up"):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Collection
 
 from warrener.kinds import SITE_BOUND
 from warrener.lanes import BOUND, Lane, lane_in, site_in
@@ -61,18 +61,18 @@ def bind(tick: Tick, row: TaskRow, place: str) -> None:
         place = place if named == site_name(place) else lasting(named, tick.book.fleet.folders.end_of(named))
     elif row.site or row.lane not in BOUND:  # the other tasks may have no workers there
         lanes = BOUND.intersection(lane_in(line) for line in tick.tx.tasks.lines_of_run(run.id) if not site_in(line))
-        able = places_for(tick, dict.fromkeys(lanes, 1))
+        able = _places_for(tick, lanes)
         place = able[0] if able and place not in able else place
     run.site = tick.book.sites[row.run] = sys.intern(place)  # few texts, for many runs
 
 
-def places_for(tick: Tick, heaviest: Mapping[Lane, int]) -> list[str]:
-    """Return, sorted, the places that have a worker with so many slots for each of these lanes."""
+def _places_for(tick: Tick, lanes: Collection[Lane]) -> list[str]:
+    """Return, sorted, the places that have a worker for each of these lanes."""
     fleet, served = tick.book.fleet, Counter[str]()
-    for lane, weight in heaviest.items():
+    for lane in lanes:
         able = (one for one in fleet.of_lane(lane, tick.now) if fleet.is_heard(one.name, tick.now))
-        served.update({lasting(site_name(one.site), one.folder) for one in able if one.whole >= weight})
-    return sorted(place for place, lanes in served.items() if lanes == len(heaviest))
+        served.update({lasting(site_name(one.site), one.folder) for one in able})
+    return sorted(place for place, count in served.items() if count == len(lanes))
 
 
 def run_site_for(tick: Tick, row: TaskRow, place: str) -> RunSite | None:

@@ -11,10 +11,10 @@ from typing import NamedTuple
 
 from warrener.ids import TaskRef
 from warrener.lanes import Lane
-from warrener.rules.limits import ATTEMPT, LARGEST, QUOTA, RUN, Portion, StartRate, Use, bound_of, entry_of, uses_of
+from warrener.rules.limits import ATTEMPT, LARGEST, QUOTA, Portion, StartRate, Use, bound_of, entry_of, uses_of
 from warrener.rules.placing.amounts import ONE_SLOT
 from warrener.rules.profiles import read_profile
-from warrener.store.limits import WHOLE_RUN, KeptLimit
+from warrener.store.limits import KeptLimit
 from warrener.store.tasks import TaskRow
 from warrener_services.scheduler.book.lines import LIMIT, RATE, Condition
 
@@ -70,7 +70,7 @@ class OwnPortions:
     used: Counter[str] = field(default_factory=Counter)
     tokens: dict[str, DrawnTokens] = field(default_factory=dict)
     kept: dict[TaskRef, dict[str, int]] = field(default_factory=dict)
-    """The weights of the limits that tasks and runs keep."""
+    """The weights of the limits that tasks keep."""
     wants: dict[Lane, LimitsWanted] = field(default_factory=dict)
     overdue: dict[str, _Overdue] = field(default_factory=dict)
     passed_at: dict[str, datetime] = field(default_factory=dict)
@@ -112,7 +112,7 @@ class OwnPortions:
         self._use(limit.name, limit.weight)
 
     def give_back(self, keeper: TaskRef) -> Iterable[str]:
-        """Free the limits that a task or a run keeps; return their names."""
+        """Free the limits that a task keeps; return their names."""
         kept = self.kept.pop(keeper, {})
         for name, weight in kept.items():
             self._use(name, -weight)
@@ -123,11 +123,11 @@ class OwnPortions:
         uses = uses_of(row.limits)
         if not self.kept:
             return uses
-        return [use for use in uses if use.keep == ATTEMPT or use.name not in self.kept.get(keeper_of(row, use), ())]
+        return [use for use in uses if use.keep == ATTEMPT or use.name not in self.kept.get(row.ref, ())]
 
     def keeps_any(self, row: TaskRow) -> bool:
-        """Tell whether a task or its run keeps a limit. It leaves nothing free for others, who may wait for its end."""
-        return bool(self.kept) and (row.ref in self.kept or TaskRef(row.run, WHOLE_RUN) in self.kept)
+        """Tell whether a task keeps a limit. It leaves nothing free for others, who may wait for its end."""
+        return bool(self.kept) and row.ref in self.kept
 
     def lacking(self, row: TaskRow, line: Lane, now: datetime) -> tuple[Condition, Hashable] | None:
         """Return the first limit without room for a task, or else its first rate without a token; and its weight."""
@@ -190,7 +190,7 @@ class OwnPortions:
 
     def room(self, limits: str) -> int:
         """Return how many more tasks with these limits could begin if other schedulers used nothing of them."""
-        uses = (use for use in uses_of(limits) if use.keep != RUN)
+        uses = uses_of(limits)
         left = (max(0, (bound_of(name, self.bounds) or 0) - self.used[name]) // weight for name, weight, _ in uses)
         return min(left, default=LARGEST)
 
@@ -231,8 +231,3 @@ class OwnPortions:
             self.eased.append((LIMIT, name))
         if not self.used[name]:
             del self.used[name]
-
-
-def keeper_of(row: TaskRow, use: Use) -> TaskRef:
-    """Return who keeps a limit of a task: the task, or its whole run."""
-    return TaskRef(row.run, WHOLE_RUN) if use.keep == RUN else row.ref

@@ -30,7 +30,6 @@ DISK = {"groups": {"disk": {"max": 1}}, "max_parallel": 9}
         ({"a": call(group="disk"), "b": call(group="disk")}, DISK, "its group disk has `max: 1`, taken by a (ordered)"),
         ({"b": call(group="disk")}, {**DISK, "max_parallel": 1}, "its run has `max_parallel: 1`, taken by a (ordered)"),
         ({"b": call()}, {"finally": ["b"]}, "`finally`, and waits for the end of the run's work: 1 task is not"),
-        ({"b": call(undo={"of": "a"})}, {}, "It undoes another task if the run fails"),
         ({"b": call(cleanup={"of": "a"})}, {}, "It cleans up after another task, and waits for a (ordered)"),
         ({"b": call(delay="5m")}, {}, "the end of its delay of 5 min"),
         ({"c": call(), "b": call(needs=["a", "c"], join="any")}, {}, "one of a (ordered) and c (ordered)"),

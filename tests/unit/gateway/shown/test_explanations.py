@@ -12,10 +12,8 @@ from warrener.ids import RunId, WorkerName
 from warrener.messages.usage import KnownProgress
 from warrener.rules.ordering import NEVER
 from warrener.states import State
-from warrener.store.intents import REMAKE, Intervention
 from warrener.store.runs import RunRow
 from warrener.store.tasks import AttemptRow, TaskRow
-from warrener_services.gateway.shown.course import Around
 from warrener_services.gateway.shown.explanations import why, why_run
 from warrener_services.gateway.shown.found import run_view
 
@@ -165,18 +163,6 @@ def test_a_stranded_task_says_what_will_follow() -> None:
     row = task(state=State.READY, policy='{"on_site_lost":"fail"}')
     assert said(row, of=run(site="north"), workers=[worker()]).endswith("WARRENER_SITE_LOST_AFTER, the task fails.")
     assert "silent" not in said(row, of=run(site="local"), workers=[worker()])
-
-
-@pytest.mark.parametrize(
-    ("state", "problem", "end"),
-    [(State.WAITING, None, ": site north is lost."), (State.READY, "b has `once`", " is held back: b has `once`.")],
-)
-def test_the_chain_of_a_remake_is_named(state: State, problem: str | None, end: str) -> None:
-    remake = Intervention(RUN_ID, REMAKE, NOW, None, "site north is lost", '{"tasks":["a","b"],"count":5}', problem)
-    row = task(state=state, unmet=1, policy='{"on_site_lost":"remake"}')
-    sentence = why(row, run(site="north"), [task("b")], (), [worker()], NOW, around=Around(remake=remake))
-    assert "The remake of a, b and 3 more " in sentence
-    assert sentence.endswith(end)
 
 
 def test_at_a_lost_site_the_tasks_are_named_whose_files_are_there() -> None:

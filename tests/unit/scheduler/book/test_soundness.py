@@ -71,11 +71,10 @@ def cancel(rig: Rig, run: RunId) -> None:
     ("tasks", "top"),
     [
         ({"bad": job()}, {}),
-        ({"bad": call(), "back": call(undo={"of": "bad"})}, {}),
         ({"bad": job(for_each={"over": [1, 2]})}, {}),
         ({"a": call(), "bad": call(), "last": call(needs=["bad"])}, {"finally": ["bad", "last"]}),
     ],
-    ids=["a running job", "a call with an undo", "a map", "a closing task"],
+    ids=["a running job", "a map", "a closing task"],
 )
 def test_one_cancel_ends_a_run_with_a_damaged_task(
     rig: Rig, worker: Hand, caller: Hand, tasks: dict[str, Any], top: dict[str, Any], *, is_read_anew: bool

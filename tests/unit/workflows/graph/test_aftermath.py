@@ -1,4 +1,4 @@
-"""Clean-ups and undoing: the edges that follow from the graph, and what is refused."""
+"""Cleanup tasks: the edges that follow from the graph, and what is refused."""
 
 from __future__ import annotations
 
@@ -30,30 +30,14 @@ def test_a_clean_up_waits_for_all_that_need_its_task() -> None:
     assert edges(tasks)["drop"] == {"make": "began", "use": "over"}
 
 
-def test_undoing_goes_backwards_and_closing_tasks_wait_for_the_last_of_it() -> None:
-    tasks = {
-        "a": CALL,
-        "b": {**CALL, "needs": ["a"]},
-        "c": {**CALL, "needs": ["b"]},
-        "not-a": {**CALL, "undo": {"of": "a"}},
-        "not-c": {**CALL, "undo": {"of": "c"}},
-        "last": {**CALL, "join": "any"},
-    }
-    found = edges(tasks, **{"finally": ["last"]})
-    assert (found["not-a"], found["not-c"]) == ({"a": "well", "not-c": "over"}, {"c": "well"})
-    assert found["last"] == {"not-a": "over"}
-
-
 @pytest.mark.parametrize(
     ("tasks", "says"),
     [
         ({"b": {"cleanup": {"of": "c"}}}, "tasks.b.cleanup.of: there is no task 'c'"),
         ({"b": {"cleanup": {"of": "a"}, "needs": ["a"]}}, "can need no other task"),
         ({"b": {"cleanup": {"of": "a"}}, "c": {"needs": ["b"]}}, "tasks.c: it needs 'b', which belongs to the end"),
-        ({"b": {"cleanup": {"of": "a"}}, "c": {"undo": {"of": "b"}}}, "'b' belongs to the end of the run itself"),
-        ({"b": {"undo": {"of": "a"}}, "c": {"undo": {"of": "a"}}}, "'b' undoes 'a' already"),
-        ({"b": {"undo": {"of": "a"}, "cleanup": {"of": "a"}}}, "one of cleanup, undo and finally"),
-        ({"b": {"undo": {"of": "b"}}}, "'b' belongs to the end"),
+        ({"b": {"cleanup": {"of": "a"}}, "c": {"cleanup": {"of": "b"}}}, "'b' belongs to the end of the run itself"),
+        ({"b": {"cleanup": {"of": "b"}}}, "'b' belongs to the end"),
     ],
 )
 def test_what_cannot_be_is_named(tasks: dict[str, Any], says: str) -> None:
@@ -67,5 +51,10 @@ def test_what_cannot_be_is_named(tasks: dict[str, Any], says: str) -> None:
 def test_few_tasks_that_would_wait_for_very_many_ends_are_refused() -> None:
     used = {"make": CALL} | {f"use{n}": {**CALL, "needs": ["make"]} for n in range(500)}
     dropped = {f"drop{n}": {**CALL, "cleanup": {"of": "make"}} for n in range(500)}
-    with pytest.raises(InvalidWorkflow, match="tasks: those of cleanup, undo and finally wait for 250,000 ends"):
+    with pytest.raises(InvalidWorkflow, match="tasks: the cleanup tasks have 250,000 dependencies"):
         Definition.parse({"workflow": "w", "tasks": used | dropped})
+
+
+def test_a_cleanup_task_cannot_be_in_finally() -> None:
+    with pytest.raises(InvalidWorkflow, match="both a cleanup task and a task of finally"):
+        edges({"a": CALL, "b": {**CALL, "cleanup": {"of": "a"}}}, **{"finally": ["b"]})

@@ -105,7 +105,6 @@ MADE = {
     "drop": {**CALL, "cleanup": {"of": "make"}},
     "list": {**CALL, "for_each": [1, 2]},
     "cut": {**CALL, "needs": [{"task": "list", "each": True}]},
-    "tell": {**CALL, "undo": {"of": "use"}},
     "other": CALL,
 }
 
@@ -113,13 +112,12 @@ MADE = {
 @pytest.mark.parametrize(
     ("ends", "left"),
     [
-        ({"tell": State.SKIPPED}, {"make", "use", "drop", "list", "cut", "other"}),
-        ({"use": State.FAILED, "tell": State.SKIPPED}, {"list", "cut", "other"}),
-        ({"cut": State.FAILED, "tell": State.SKIPPED}, {"make", "use", "drop", "other"}),
-        ({"other": State.FAILED}, {"list", "cut"}),
+        ({}, {"make", "use", "drop", "list", "cut", "other"}),
+        ({"use": State.FAILED}, {"list", "cut", "other"}),
+        ({"cut": State.FAILED}, {"make", "use", "drop", "other"}),
     ],
 )
-def test_what_was_cleaned_up_or_undone_is_not_done(ends: dict[str, State], left: set[str]) -> None:
+def test_what_was_cleaned_up_is_not_done(ends: dict[str, State], left: set[str]) -> None:
     states = {**dict.fromkeys(MADE, State.SUCCEEDED), **ends}
     began = {name for name, state in states.items() if state is not State.SKIPPED}
     assert done_in(plan(MADE), states, began) == left

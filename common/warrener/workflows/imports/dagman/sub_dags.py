@@ -1,8 +1,8 @@
 """A node that runs a sub-DAG. With scripts it is a small workflow of its own: `pre`, `dag` and `post`.
 
-DAGMan tries a whole node again, while our retry lets a workflow go on with its failed tasks. But a task that was undone
-is done anew, with all that follows it. So a task without work undoes the first step: then both scripts run in each try,
-a failed sub-DAG goes on, and one whose POST script refused it begins anew.
+DAGMan retries a whole node, while a retry here resumes a workflow at its failed tasks. However, a task that has been
+cleaned up runs again, with everything after it. So the workflow has a cleanup task without work for its first step.
+Then both scripts run in each try, a failed sub-DAG resumes, and one that its POST script rejected starts from scratch.
 """
 
 from __future__ import annotations
@@ -35,9 +35,13 @@ def between_scripts(workflow: str, parts: Mapping[str, Json]) -> dict[str, Json]
     tasks["dag"] = {"needs": ["pre"], **running(workflow)} if before else running(workflow)
     if after := parts.get("after"):
         job = {"shell": after["shell"], "env": FOLDER_ENV | _RETURN_ENV}
-        tasks["post"] = {"needs": [{"task": "dag", "on": "done"}], "recovers": True, "job": job}
+        # A cleanup task waits only for direct dependants, so `post` names `pre` too.
+        needs = [*(["pre"] if before else []), {"task": "dag", "on": "done"}]
+        tasks["post"] = {"needs": needs, "recovers": True, "job": job}
     first = next(iter(tasks))
-    tasks["anew"] = {"description": f"Lets a retry begin with {first}", "undo": {"of": first}, "job": dict(NOTHING)}
+    tasks["anew"] = {"description": f"Lets a retry begin with {first}", "cleanup": {"of": first}, "job": dict(NOTHING)}
+    if not before:  # a failed sub-DAG is retried in any case, and must keep its finished nodes
+        tasks["anew"]["when"] = "tasks.dag.state == 'succeeded'"
     return {"tasks": tasks}
 
 

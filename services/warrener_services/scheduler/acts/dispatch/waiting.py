@@ -149,8 +149,6 @@ def may_work(tick: Tick, row: TaskRow) -> bool:
     gone = {"gone": passed["hit"]["ticket"], "counted": passed["hit"]["counted"]} if "hit" in passed else {}
     note_passed(tick, row, packed, hit=None, key=key, outputs=body.get("outputs"))
     asked = {"sort": CACHE, "key": key, "ttl": cache["ttl"], "workflow": row.workflow, "task": row.name, **gone}
-    if around := [run.id for run in runs_around(tick, row.run)[1:]]:
-        asked["around"] = around
     begin_wait(tick, row, packed, CACHE, [asked])
     return False
 

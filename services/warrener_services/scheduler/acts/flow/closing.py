@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from warrener.ids import TaskRef
 from warrener.runs import HALTED, so_far
-from warrener.states import FINAL, Move, SkipReason
+from warrener.states import FINAL
 from warrener.store.intents import EVERYTHING, Wish
 from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
@@ -14,7 +14,7 @@ from warrener_services.scheduler.tick.tick import Tick
 
 from .children import end_parent
 from .damaged import fail_damaged
-from .outcomes import skip_undo, tell_outcome
+from .outcomes import tell_outcome
 from .successors import follow, is_joining, may_excuse, stand_in_line
 
 _FAILURES = 1_000
@@ -74,11 +74,6 @@ def _begin_closing(tick: Tick, run: RunRow) -> None:
     outcome = so_far(failed=run.failed, cancelled=run.cancelled, outcome=run.outcome)
     for row in rows:
         tick.note(row)
-        if skip_undo(tick, row, outcome):
-            continue
-        if is_said(row.policy, "undoes") and not row.joined:
-            tick.move(row, Move.SKIP, cause=SkipReason.NEED, message="what it undoes did not succeed")
-            continue
         row.unmet -= 1
         if fail_damaged(tick, row):
             continue

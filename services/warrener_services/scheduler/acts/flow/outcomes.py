@@ -9,8 +9,8 @@ from __future__ import annotations
 import json
 from collections.abc import Collection, Iterable, Sequence
 
-from warrener.runs import COUNTS_AS_CANCELLED, RunState, SoFar, so_far
-from warrener.states import FINAL, Move, SkipReason, State
+from warrener.runs import COUNTS_AS_CANCELLED, SoFar, so_far
+from warrener.states import FINAL, State
 from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
 from warrener.values.json_text import compact
@@ -29,14 +29,11 @@ def tell_outcome(tick: Tick, row: TaskRow, outcome: SoFar) -> None:
         tick.rewrite(row, compact({**json.loads(row.section), "so_far": outcome._asdict()}), templated=True)
 
 
-def recall_outcome(tick: Tick, rows: Iterable[TaskRow], again: Sequence[TaskRow]) -> SoFar | None:
-    """Find the outcome anew for closing tasks that run again or have changed: the run counts their own ends, too.
-
-    Return it, unless nobody was told.
-    """
+def recall_outcome(tick: Tick, rows: Iterable[TaskRow], again: Sequence[TaskRow]) -> None:
+    """Recompute the outcome for closing tasks that run again or have changed: the run's counts include their ends."""
     work = [row for row in rows if not is_said(row.policy, "closes")]
     if not again or any(row.state not in FINAL for row in work):
-        return None  # closing tasks are told when the others have ended
+        return  # closing tasks are told when the others have ended
     outcome = so_far(
         failed=sum(row.has_failed and not row.excused for row in work),
         cancelled=sum(row.state in COUNTS_AS_CANCELLED for row in work),
@@ -44,15 +41,6 @@ def recall_outcome(tick: Tick, rows: Iterable[TaskRow], again: Sequence[TaskRow]
     )
     for row in again:
         tell_outcome(tick, row, outcome)
-    return outcome
-
-
-def skip_undo(tick: Tick, row: TaskRow, outcome: SoFar) -> bool:
-    """Skip a task that undoes another one if the run has not failed; return whether it was skipped."""
-    if outcome.failed or outcome.state == RunState.FAILED or not is_said(row.policy, "undoes"):
-        return False
-    tick.move(row, Move.SKIP, cause=SkipReason.NEED, message="the run has not failed")
-    return True
 
 
 def forget_outcome(tick: Tick, run: RunRow, rows: Collection[TaskRow], again: Collection[int]) -> None:

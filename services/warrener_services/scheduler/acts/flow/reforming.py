@@ -68,7 +68,7 @@ def fits_its_items(row: TaskRow, like: TaskRow) -> bool:
         "for_each" in old
         and list_of(old) == list_of(new)
         and new["ends"].items() <= old["ends"].items()  # others may not have ended
-        and all(is_said(row.policy, word) == is_said(like.policy, word) for word in ("closes", "cleans", "undoes"))
+        and all(is_said(row.policy, word) == is_said(like.policy, word) for word in ("closes", "cleans"))
     )
 
 

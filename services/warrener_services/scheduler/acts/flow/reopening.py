@@ -12,8 +12,8 @@ from operator import itemgetter
 from warrener.errors import Cause
 from warrener.ids import TaskRef
 from warrener.rules.behind import all_behind
-from warrener.rules.joins import BEGAN, EACH, WELL, Join, Verdict, verdict_on
-from warrener.runs import COUNTS_AS_CANCELLED, HALTED, RunMove, SoFar
+from warrener.rules.joins import BEGAN, EACH, Join, Verdict, verdict_on
+from warrener.runs import COUNTS_AS_CANCELLED, HALTED, RunMove
 from warrener.runs import FINAL as FINAL_RUNS
 from warrener.states import FINAL, IN_FLIGHT, Move, SkipReason, State, move
 from warrener.store.maps import MapRow
@@ -31,7 +31,7 @@ from warrener_services.scheduler.tick.alerts import task_reopened
 from warrener_services.scheduler.tick.tick import Tick
 
 from .maps import close_map, counts_as_failed, known_map, map_row, reopen_item, reopen_map
-from .outcomes import forget_outcome, recall_outcome, skip_undo
+from .outcomes import forget_outcome, recall_outcome
 from .readers import is_reader
 from .reforming import reform_items
 from .repeating import begin_anew
@@ -87,7 +87,7 @@ class Course:
 
     @property
     def taking_back(self) -> set[int]:
-        """The clean-ups and undos that have begun, by themselves or by an item, and were not needless since."""
+        """The cleanup tasks that have begun, by themselves or by an item, and were not needless since."""
         worked = [row for row in self.rows.values() if row.attempt and takes_back(row) and not is_reader(row)]
         begun = {row.n for row in worked} | {row.parent for row in worked if row.parent is not None}
         return {n for n in begun if (self.rows[n].state, self.rows[n].cause) != (State.SKIPPED, SkipReason.NEED)}
@@ -102,17 +102,17 @@ class Course:
         behind: dict[int, list[int]] = defaultdict(list)
         for need, n, condition in self.needs:
             behind[need].append(n)
-            if condition in (BEGAN, WELL) and n in taking_back:
-                behind[n].append(need)  # what was cleaned up, or undone, has to be made anew
+            if condition == BEGAN and n in taking_back:
+                behind[n].append(need)  # what was cleaned up has to be made anew
         begin = set(tasks)
         return all_behind(begin if self.only_closes(begin) else begin | closing, behind.__getitem__)
 
     def with_aftermath(self, tasks: set[int]) -> set[int]:
-        """Return these tasks, their clean-ups, and the closing tasks. Another task is not undone a second time."""
+        """Return these tasks, their clean-ups, and the closing tasks."""
         if self.only_closes(tasks):
             return tasks
-        own = {n for need, n, on in self.needs if need in tasks and on in (BEGAN, WELL) and takes_back(self.rows[n])}
-        return tasks | own | (self.closing - self.taking_back)
+        own = {n for need, n, on in self.needs if need in tasks and on == BEGAN}
+        return tasks | own | self.closing
 
     def items_among(self, tasks: Iterable[int]) -> dict[int, list[TaskRow]]:
         """Return the items among these tasks, by the numbers of their maps."""
@@ -146,8 +146,8 @@ def _is_stopping(row: TaskRow) -> bool:
 
 
 def takes_back(row: TaskRow) -> bool:
-    """Tell whether a task cleans up after another one, or undoes it."""
-    return is_said(row.policy, "cleans") or is_said(row.policy, "undoes")
+    """Tell whether a task cleans up after another one."""
+    return is_said(row.policy, "cleans")
 
 
 def refuse_busy(busy: Sequence[TaskRow], advice: str = "wait for its end") -> None:
@@ -171,7 +171,7 @@ def refuse_replaced(course: Course, item: TaskRow, again: set[int]) -> None:
     """Raise Unfit if an item is to be skipped whose map would find its items anew: the skip would be lost."""
     if item.parent is not None and item.parent in again & with_another_list(course, again, ()):
         name = course.rows[item.parent].name
-        says = f"a task before {name} was cleaned up or undone, and would run again with all items of {name}"
+        says = f"a task before {name} was cleaned up, and would run again with all items of {name}"
         raise Unfit(f"{item.name} cannot be skipped alone: {says}; skip {name} as a whole, or rerun")
 
 
@@ -245,7 +245,7 @@ def reopen(
     another form than before, or find their items anew. `counted`: maps of which only the named items run again.
     `keeps_outcome`: they only take another form, or are new; what has decided the end of the run stands.
     """
-    rows, needs, taking_back = course.rows, course.needs, course.taking_back
+    rows, needs = course.rows, course.needs
     for n in again:
         reopen_item(tick, rows[n])
     behind_those = (n for need, n, _ in needs if need in instead)  # a map that is passed over has no items any more
@@ -265,7 +265,7 @@ def reopen(
     if not keeps_outcome:
         forget_outcome(tick, run, rows.values(), again)
     closing = [rows[n] for n in sorted(again)] if course.only_closes(again) else []
-    outcome = recall_outcome(tick, rows.values(), closing)
+    recall_outcome(tick, rows.values(), closing)
     unmet = Counter(n for _, n, _ in needs) + Counter(_close_later(run, course, again))
     for n in sorted(again):
         _reopen(tick, rows[n], unmet[n])
@@ -276,8 +276,6 @@ def reopen(
         act()
     for n in sorted(left_out):
         tick.move(rows[n], Move.SKIP, cause=SkipReason.ASKED, message="its map has found its items anew")
-    if outcome is not None and run.closing is None:
-        _skip_undos(tick, (row for row in closing if row.n not in taking_back), outcome)
     for need, n, condition in needs:
         if need not in again and n in again and is_joining(rows[n]) and _is_there(tick, rows[need], condition):
             take_in(tick, rows[need], condition, rows[n])
@@ -293,13 +291,6 @@ def _begin_again(tick: Tick, row: TaskRow, *, has_needs: bool) -> None:
         forget_wait(tick, row)
     elif not has_needs and row.state is State.WAITING:
         stand_in_line(tick, row)
-
-
-def _skip_undos(tick: Tick, closing: Iterable[TaskRow], outcome: SoFar) -> None:
-    """Let no undo begin, in a run that has not failed, just because closing tasks run again."""
-    for row in closing:
-        if is_joining(row) and row.parent is None and map_row(tick, row.ref) is None:
-            skip_undo(tick, row, outcome)
 
 
 def _is_there(tick: Tick, need: TaskRow, condition: str | None) -> bool:

@@ -1,20 +1,15 @@
-"""Limits that a task or a run keeps beyond an attempt: rows that come with an order, and go with an end."""
+"""Limits that a task keeps beyond an attempt: rows that come with an order, and go with an end."""
 
 from __future__ import annotations
 
-from warrener.dispatch.topics import KEPT
-from warrener.ids import RunId, TaskRef
+from warrener.ids import RunId
 from warrener.lanes import Lane
 from warrener.rules.limits import ATTEMPT
-from warrener.runs import FINAL
 from warrener.states import State
-from warrener.store.dispatch import About
 from warrener.store.intents import Intent, Wish
-from warrener.store.limits import WHOLE_RUN, KeptLimit
+from warrener.store.limits import KeptLimit
 from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
-from warrener.values.json_text import compact
-from warrener_services.scheduler.book.limits import keeper_of
 from warrener_services.scheduler.book.soundness import sound
 from warrener_services.scheduler.tick.profiles import first_profile
 from warrener_services.scheduler.tick.tick import Tick
@@ -28,22 +23,18 @@ def take_limits(tick: Tick, row: TaskRow, line: Lane) -> None:
     tick.rely_on_all_shards()
     limits.start(row, line, tick.now)
     uses = [use for use in limits.needed(row) if use.keep != ATTEMPT]
-    kept = [KeptLimit(*keeper_of(row, use), use.name, use.weight, row.shard, tick.now) for use in uses]
+    kept = [KeptLimit(row.run, row.n, use.name, use.weight, row.shard, tick.now) for use in uses]
     for one in kept:
         limits.keep(one)
         tick.changes.kept.append(one)
-    if any(one.n == WHOLE_RUN for one in kept):
-        reline_soon(tick, row.run)
-        tick.memo(About.RUNS, "", compact([(KEPT, row.run)]))  # one of its tasks may follow one that needs the limit
 
 
 def give_back(tick: Tick) -> None:
-    """Free the limits of the tasks and runs that this tick has ended, unless they go on again."""
+    """Free the limits of the tasks that this tick has ended, unless they go on again."""
     limits = tick.book.limits
     if limits.kept:
         tasks = [row.ref for row in tick.finished if row.finished_at is not None]
-        runs = [TaskRef(run.id, WHOLE_RUN) for run in tick.runs.ended if run.state in FINAL]
-        tick.changes.given_back += [(*keeper, name) for keeper in (*tasks, *runs) for name in limits.give_back(keeper)]
+        tick.changes.given_back += [(*keeper, name) for keeper in tasks for name in limits.give_back(keeper)]
 
 
 def reline_soon(tick: Tick, run: RunId) -> None:

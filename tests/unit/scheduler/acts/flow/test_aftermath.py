@@ -1,4 +1,4 @@
-"""Tasks that clean up after another one, and tasks that undo one."""
+"""Tasks that clean up after another one."""
 
 from __future__ import annotations
 
@@ -118,51 +118,6 @@ def test_a_map_behind_what_is_made_anew_begins_with_its_new_list_only(rig: Rig, 
     rig.wait(seconds=1)
     finish(rig, caller, "use[0]")
     finish(rig, caller, "drop")
-    assert rig.run(run).state == RunState.SUCCEEDED
-    rig.check()
-
-
-TRIP = {
-    "flight": call(),
-    "hotel": call(needs=["flight"]),
-    "car": call(needs=["hotel"]),
-    "no-flight": call(undo={"of": "flight"}),
-    "no-hotel": call(undo={"of": "hotel"}),
-    "no-car": call(undo={"of": "car"}),
-    "tell": call(),
-}
-
-
-def test_what_succeeded_is_undone_in_reverse_before_the_closing_tasks(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, TRIP, **{"finally": ["tell"]})
-    finish(rig, caller, "flight")
-    finish(rig, caller, "hotel")
-    finish(rig, caller, "car", code=1)
-    order = []
-    while rig.run(run).state not in (RunState.FAILED, RunState.SUCCEEDED):
-        order += [name for name, state in rig.states(run).items() if state is State.ORDERED]
-        finish(rig, caller, order[-1])
-    assert order == ["no-hotel", "no-flight", "tell"]
-    assert rig.states(run)["no-car"] is State.SKIPPED
-    rig.check()
-
-
-def test_nothing_is_undone_if_the_run_succeeds(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, TRIP, **{"finally": ["tell"]})
-    for name in ("flight", "hotel", "car", "tell"):
-        finish(rig, caller, name)
-    assert (rig.run(run).state, rig.states(run)["no-car"]) == (RunState.SUCCEEDED, State.SKIPPED)
-
-
-def test_what_was_undone_is_done_again_by_a_retry(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, TRIP, **{"finally": ["tell"]})
-    finish(rig, caller, "flight")
-    finish(rig, caller, "hotel", code=1)
-    finish(rig, caller, "no-flight")
-    finish(rig, caller, "tell")
-    wish(rig, run, "retry")
-    for name in ("flight", "hotel", "car", "tell"):
-        finish(rig, caller, name)
     assert rig.run(run).state == RunState.SUCCEEDED
     rig.check()
 

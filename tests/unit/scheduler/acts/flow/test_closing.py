@@ -49,12 +49,8 @@ def test_a_closing_task_whose_row_is_damaged_fails_and_the_run_ends(
 
 @pytest.mark.parametrize("column", ["section", "policy"])
 @pytest.mark.parametrize("damaged_before", ["first", "other"])
-@pytest.mark.parametrize("undoes", [True, False], ids=["undo", "finally"])
-def test_a_repaired_closing_task_is_retried_and_undoes_no_run_that_went_well(
-    rig: Rig, caller: Hand, column: str, damaged_before: str, undoes: bool
-) -> None:
-    last, top = (call(undo={"of": "first"}), {}) if undoes else (call(), {"finally": ["last"]})
-    run = begin(rig, {"first": call(), "other": call(), "last": last}, **top)
+def test_a_repaired_closing_task_is_retried(rig: Rig, caller: Hand, column: str, damaged_before: str) -> None:
+    run = begin(rig, {"first": call(), "other": call(), "last": call()}, **{"finally": ["last"]})
     sound = getattr(rig.task(run, 2), column)
 
     def write(value: str) -> None:
@@ -67,9 +63,8 @@ def test_a_repaired_closing_task_is_retried_and_undoes_no_run_that_went_well(
     write(sound)
     rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "retry", rig.now)])))
     rig.wait(seconds=2)
-    if not undoes:
-        finish(rig, caller, "last")
-    assert rig.states(run)["last"] is (State.SKIPPED if undoes else State.SUCCEEDED)
+    finish(rig, caller, "last")
+    assert rig.states(run)["last"] is State.SUCCEEDED
     assert rig.run(run).state == RunState.SUCCEEDED
     rig.check()
 

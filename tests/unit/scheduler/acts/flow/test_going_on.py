@@ -35,7 +35,6 @@ TASKS = {
     "choice": {"switch": {"on": "tasks.make.output", "cases": {"1": "yes"}, "default": "no"}},
     "yes": call(needs=[{"task": "choice", "case": "yes"}]),
     "maybe": call(needs=["make"], when="tasks.make.output == 2"),
-    "undo": call(undo={"of": "b"}),
     "tell": call(),
 }
 

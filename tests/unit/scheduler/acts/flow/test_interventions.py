@@ -248,10 +248,10 @@ def test_a_skipped_item_counts_for_its_map(rig: Rig, caller: Hand) -> None:
     rig.check()
 
 
-def test_an_item_that_runs_again_with_what_was_undone_counts_once(rig: Rig, caller: Hand) -> None:
+def test_an_item_that_runs_again_with_what_was_cleaned_up_counts_once(rig: Rig, caller: Hand) -> None:
     run = rig.submit({
         "m": call(for_each=[1], when="item > 1"), "n": call(needs=[{"task": "m", "each": True}]),
-        "after": call(needs=["m"]), "undo": call(undo={"of": "after"}), "clean": call(cleanup={"of": "m"}),
+        "after": call(needs=["m"]), "drop": call(cleanup={"of": "after"}), "clean": call(cleanup={"of": "m"}),
         "bad": call(),
     })  # fmt: skip
     for again in (True, False):
@@ -259,7 +259,7 @@ def test_an_item_that_runs_again_with_what_was_undone_counts_once(rig: Rig, call
         end(rig, caller, "after")
         if again:
             fail(rig, caller, "bad")
-        end(rig, caller, "clean", "undo")
+        end(rig, caller, "clean", "drop")
         assert rig.run(run).state == RunState.FAILED
         if again:
             assert ask(rig, run, "rerun", tasks=["n[0]"]) is None

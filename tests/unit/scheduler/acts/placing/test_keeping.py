@@ -34,17 +34,6 @@ def test_a_task_may_keep_a_limit_between_its_tries(yard: Yard, keep: str, order:
     assert "".join(one.order.task_name for one in yard.starts) == order
 
 
-def test_a_run_keeps_a_limit_for_all_of_its_tasks_until_it_ends(yard: Yard) -> None:
-    limit = {"name": "tape", "keep": "run"}
-    tasks = {"a": nap(1, limits=limit, expect=9), "b": nap(1, limits="tape"), "c": nap(1, needs=["b"], delay=2)}
-    yard.limit("tape", 0)
-    first, second = yard.submit(tasks), yard.submit(tasks)
-    yard.limit("tape", 1)
-    yard.work(20)
-    assert [one.order.run for one in yard.starts] == [first] * 3 + [second] * 3
-    assert yard.rig.do(lambda tx: tx.limits.kept()) == []
-
-
 def test_the_name_of_a_limit_may_come_from_parameters(yard: Yard) -> None:
     tasks, top = naps(1, 9, limits="writer:{{ params.tile }}"), {"params": {"tile": ""}}
     runs = [yard.submit(tasks, top=top, params={"tile": tile}) for tile in "xxy"]
@@ -95,18 +84,6 @@ def test_no_limit_is_kept_free_in_vain(yard: Yard, heavy: dict[str, Any], also: 
     light = yard.submit(naps(9, 1, limits="tape"))
     yard.work(15)
     assert (len(yard.of(light)) < 9) == is_kept
-
-
-def test_a_run_that_keeps_a_limit_leaves_no_other_free_for_one_who_waits_for_its_end(yard: Yard) -> None:
-    yard.apply(max_pass="3s")
-    yard.limit("tape", 3)
-    for kept, later in [("tape", "writer:x"), ("writer:x", "tape")]:
-        yard.submit({"a": nap(12, limits={"name": kept, "keep": "run"}), "b": nap(1, needs=["a"], limits=later)})
-    yard.work(2)
-    heavy = yard.submit(naps(1, 1, limits={"name": "tape", "weight": 3}))
-    yard.submit(naps(30, 1, limits="tape"))
-    yard.work(20)
-    assert yard.of(heavy)
 
 
 @pytest.mark.parametrize("schedulers", [1, 2])
@@ -163,7 +140,7 @@ class Trouble:
         self.yard.hire("w", 9)
 
     def submit(self) -> None:
-        rng, keep = self.rng, self.rng.choice(("attempt", "attempt", "task", "run"))
+        rng, keep = self.rng, self.rng.choice(("attempt", "attempt", "task", "task"))
         names = rng.choice((["tape"], ["seat"], ["tape", "seat"]))
         limits = [{"name": name, "weight": rng.randint(1, MOST[name]), "keep": keep} for name in names]
         tasks = naps(2, rng.choice((5, 10)), fails=rng.random() < 0.3, retry={"count": 1, "delay": 1}, lease=10)
@@ -185,7 +162,7 @@ class Trouble:
     def is_over(self) -> bool:
         """Check the limits, and tell whether all runs have ended."""
         taken = {
-            (limit["name"], limit["weight"], one.order.run if limit["keep"] == "run" else one.order.ref)
+            (limit["name"], limit["weight"], one.order.ref)
             for one in self.yard.running
             for limit in self.runs[one.order.run]
         }

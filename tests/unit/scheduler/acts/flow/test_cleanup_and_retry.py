@@ -1,4 +1,4 @@
-"""What was undone, and what is undone, when a person lets a run go on."""
+"""Cleanup and closing tasks when a run is retried or rerun."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from warrener.store.intents import Wish
 from warrener_services.gateway.routes.revisions import rescue
 
 WORK = {"make": call(), "use": call(needs=["make"])}
-UNDO = call(undo={"of": "make"})
+CLEANUP = call(cleanup={"of": "make"})
 
 
 def wish(rig: Rig, run: RunId, what: Any, **detail: Any) -> None:
@@ -31,9 +31,8 @@ def end(rig: Rig, caller: Hand, codes: dict[str, int]) -> None:
         finish(rig, caller, name, code=code)
 
 
-@pytest.mark.parametrize("what", ["undo", "cleanup"])
-def test_what_a_map_has_taken_back_is_made_anew(rig: Rig, caller: Hand, what: str) -> None:
-    run = begin(rig, {**WORK, "back": call(for_each=[1]) | {what: {"of": "make"}}})
+def test_what_a_map_has_taken_back_is_made_anew(rig: Rig, caller: Hand) -> None:
+    run = begin(rig, {**WORK, "back": CLEANUP | {"for_each": [1]}})
     end(rig, caller, {"make": 0, "use": 1, "back[0]": 0})
     reader: Any = rig.store  # all that a rescue file needs of a gateway
     assert at_once(rescue(run, reader))["tasks"] == {}
@@ -41,21 +40,8 @@ def test_what_a_map_has_taken_back_is_made_anew(rig: Rig, caller: Hand, what: st
     assert (rig.states(run)["make"], rig.states(run)["use"]) == (State.ORDERED, State.WAITING)
 
 
-@pytest.mark.parametrize(("fields", "name"), [({}, "back"), ({"for_each": [1]}, "back[0]")])
-def test_an_undo_from_before_a_retry_counts_no_more(rig: Rig, caller: Hand, fields: dict[str, Any], name: str) -> None:
-    run = begin(rig, {**WORK, "back": UNDO | fields})
-    end(rig, caller, {"make": 0, "use": 1, name: 0})
-    wish(rig, run, "retry")
-    end(rig, caller, {"make": 0, "use": 0})
-    wish(rig, run, "rerun", tasks=["back"], alone=True)
-    assert (rig.run(run).state, rig.states(run)["back"]) == (RunState.SUCCEEDED, State.SKIPPED)
-    wish(rig, run, "rerun", tasks=["use"], alone=True)
-    end(rig, caller, {"use": 1})
-    assert rig.states(run)["back"] in (State.ORDERED, State.DEFERRED)
-
-
-def test_no_task_runs_alone_between_the_tries_of_an_undo(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, {**WORK, "back": UNDO | {"retry": {"count": 1, "delay": "1h"}}})
+def test_no_task_runs_alone_between_the_tries_of_a_cleanup(rig: Rig, caller: Hand) -> None:
+    run = begin(rig, {**WORK, "back": CLEANUP | {"retry": {"count": 1, "delay": "1h"}}})
     end(rig, caller, {"make": 0, "use": 1, "back": 1})
     wish(rig, run, "rerun", tasks=["use"], alone=True)
     assert rig.states(run)["use"] is State.FAILED
@@ -64,7 +50,7 @@ def test_no_task_runs_alone_between_the_tries_of_an_undo(rig: Rig, caller: Hand)
 @pytest.mark.parametrize("order", [("succeeded", "failed"), ("failed", "succeeded")])
 def test_of_two_aborts_the_failure_counts_also_after_a_retry(rig: Rig, caller: Hand, order: tuple[str, str]) -> None:
     aborts = {outcome: call(abort_on={"exit": 0, "as": outcome}) for outcome in order}
-    run = begin(rig, {"make": call(), **aborts, "back": UNDO | {"approve": True}})
+    run = begin(rig, {"make": call(), **aborts, "back": call(approve=True)}, **{"finally": ["back"]})
     finish(rig, caller, "make")
     rig.deliver(*(caller.report(rig.take_order(name)) for name in order))
     wish(rig, run, "reject", tasks=["back"])
