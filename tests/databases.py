@@ -65,7 +65,7 @@ def task_row(run: RunId, n: int = 0, **more: Any) -> TaskRow:
         "section": "{}", "templated": False, "policy": "{}", "priority": 4, "weight": 1, "deadline_at": NEVER,
         "fanout": 0, "state": State.READY, "unmet": 0, "level": 5, "ready_at": NOW,
     }  # fmt: skip
-    return TaskRow(**{**fields, **more})
+    return TaskRow(**{**fields, "queued_at": more.get("ready_at", NOW), **more})
 
 
 async def add(store: Store, *rows: TaskRow, needs: Any = ()) -> None:

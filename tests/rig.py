@@ -452,6 +452,7 @@ def _check_ready(book: Any, rows: dict[TaskRef, TaskRow]) -> None:
     assert book.ready.keys() <= rows.keys()
     for ref, mine in book.ready.items():
         assert (mine.state, mine.level, mine.ready_at) == (State.READY, rows[ref].level, rows[ref].ready_at)
+        assert mine.queued_at == rows[ref].queued_at
     for ref, row in rows.items():
         window = book.lines.get(row.line).window
         assert (ref in window) == (ref in book.ready)

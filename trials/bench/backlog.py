@@ -64,7 +64,8 @@ def _adding(runs: Sequence[RunRow]) -> Callable[[Transaction], None]:
 
 
 def _ready(now: datetime) -> dict[str, str]:
-    return {"state": "'ready'", "unmet": "0", "ready_at": str(to_microseconds(now)), "due_at": "NULL"}
+    moment = str(to_microseconds(now))
+    return {"state": "'ready'", "unmet": "0", "ready_at": moment, "queued_at": moment, "due_at": "NULL"}
 
 
 def _waiting(now: datetime) -> dict[str, str]:

@@ -1,13 +1,20 @@
 """The order of ready tasks: pure rules.
 
-Ready tasks of a lane are ordered by level, then share, then deadline, then the longest expected path to the end of
-their run (the upward rank of HEFT: Topcuoglu, Hariri and Wu, 2002), then age. The level is 9 − priority: 0 goes first.
+Ready tasks of a lane are ordered by level, share, deadline, queue time, the longest expected path to the end of their
+run (the upward rank of HEFT: Topcuoglu, Hariri and Wu, 2002), and age. The level is 9 − priority: 0 goes first.
+
+The longest path shortens one run, so it must not decide between runs. It therefore only orders tasks that have the same
+queue time, and `Arrivals` gives tasks the same queue time only if that lets none of them overtake an older task of
+another run.
+
 Ageing lifts a task by one level for every `STEP` that it has been ready, at most by `MOST_LIFTS`: otherwise all tasks
-of a long backlog would stand on the top level. The floor keeps the lower priorities from starving.
+of a long backlog would stand on the top level. The floor keeps the lower priorities from starving, and also the tasks
+without a deadline.
 """
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Collection
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -21,6 +28,9 @@ STEP = timedelta(minutes=10)
 NEVER = datetime(9999, 1, 1, tzinfo=UTC)
 """The deadline of a task without one: it sorts behind every other."""
 
+SIMULTANEOUS = timedelta(seconds=1)
+"""Tasks of different runs that become ready within this time can count as equally old."""
+
 MOST_LIFTS = 2
 DEFAULT_PRIORITY = 4
 TOP = 0
@@ -32,10 +42,43 @@ class Turn(NamedTuple):
 
     level: int
     deadline_at: datetime
+    queued_at: datetime
     minus_path_s: float
     ready_at: datetime
     run: RunId
     n: int
+
+
+@dataclass(slots=True)
+class Arrivals:
+    """Assigns queue times to the tasks that become ready in one lane.
+
+    Consecutive arrivals form a group, and have the time of its first one. A group is open to all runs for
+    `SIMULTANEOUS`. After that it stays open only while all its tasks belong to one run. So a run that has a lane to
+    itself is ordered by its longest paths alone, and no task is overtaken by a task of another run that became ready
+    more than `SIMULTANEOUS` later.
+    """
+
+    _queued_at: datetime = NEVER
+    _open_until: datetime = NEVER
+    _only_run: RunId | None = None
+    _lifo_queued_at: datetime = NEVER
+
+    def queue_time(self, run: RunId, now: datetime) -> datetime:
+        """Record that a task of a run has become ready, and return its queue time."""
+        if run != self._only_run:
+            if self._queued_at <= now < self._open_until:
+                self._only_run = None
+            else:
+                self._queued_at, self._open_until, self._only_run = now, now + SIMULTANEOUS, run
+        return self._queued_at
+
+    def lifo_queue_time(self, now: datetime, max_pass: timedelta) -> datetime:
+        """Return the queue time of a task whose class wants the newest run first. Such a group lasts `max_pass`."""
+        self._only_run = None
+        if not timedelta() <= now - self._lifo_queued_at < max_pass:
+            self._lifo_queued_at = now
+        return self._lifo_queued_at
 
 
 def level_of(priority: int) -> int:
@@ -52,11 +95,12 @@ def aged_level(priority: int, waited: timedelta) -> int:
 class Floor:
     """The floor of a lane: of each period of starts, one goes to the lowest waiting priority, and one to another.
 
-    The priorities between have that second start in turn. Starts count only while several priorities wait.
+    The priorities between have that second start in turn. Starts count only while several priorities wait. The
+    scheduler passes `Profile.tier` as the priority, which puts tasks with a deadline half a priority above the others.
     """
 
     starts: int = 0
-    between: int = BOTTOM + 1
+    between: int = sys.maxsize
     """The priority between that had its turn last."""
 
     def turn(self, waiting: Collection[int], leading: int, period: int) -> int | None:

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from warrener.rules.ordering import DEFAULT_PRIORITY
 from warrener.rules.placing.amounts import ONE_SLOT, Amounts
 
-_LETTERS = "pcnasrowjm"
+_LETTERS = "pcnasrowjmd"
 
 
 class Profile(NamedTuple):
@@ -32,6 +32,12 @@ class Profile(NamedTuple):
     project: str = ""
     marks: str = ""
     """A letter for each further circumstance, such as limits that it keeps already."""
+    has_deadline: bool = False
+
+    @property
+    def tier(self) -> int:
+        """The priority as the floor sees it: tasks with a deadline go before the others of their priority."""
+        return 2 * self.priority + self.has_deadline
 
 
 PLAIN = Profile()
@@ -41,10 +47,16 @@ PLAIN = Profile()
 def profile_text(profile: Profile) -> str:
     """Write a profile as one word: `p9;curgent;n4.0.0.1`."""
     return ";".join(
-        letter + (".".join(map(str, value)) if isinstance(value, tuple) else str(value))
+        letter + _written(value)
         for letter, value, usual in zip(_LETTERS, profile, PLAIN, strict=True)
         if value != usual
     )
+
+
+def _written(value: object) -> str:
+    if isinstance(value, tuple):
+        return ".".join(map(str, value))
+    return "" if value is True else str(value)
 
 
 @lru_cache(maxsize=32_768)
@@ -53,6 +65,7 @@ def read_profile(text: str) -> Profile:
     try:
         said: dict[str, Any] = {Profile._fields[_LETTERS.index(part[0])]: part[1:] for part in text.split(";") if part}
         need = Amounts(*map(int, said.pop("need", "1").split(".")))
+        said["has_deadline"] = "has_deadline" in said
         return Profile(priority=int(said.pop("priority", DEFAULT_PRIORITY)), need=need, **said)
     except (ValueError, TypeError):
         return PLAIN

@@ -44,6 +44,7 @@ class TaskRow:
     level: int
     minus_path_s: float = 0.0
     ready_at: datetime | None = None
+    queued_at: datetime | None = None
     due_at: datetime | None = None
     attempt: int = 0
     tries: int = 0
@@ -287,8 +288,14 @@ class Tasks(Protocol):
         """Return the first ready tasks of a lane, in their order."""
         ...
 
-    def ahead(self, row: TaskRow, most: int) -> int:
-        """Count the ready tasks of all shards that stand before one in its line, up to a number."""
+    def ahead(self, row: TaskRow, lines: Collection[Lane], limit: int) -> Sequence[tuple[RunId, str]]:
+        """Return the runs and names of the ready tasks that go before a task, in their order.
+
+        Args:
+            row: A ready task.
+            lines: The lines to search, in all shards.
+            limit: The maximum number of tasks. If there are more, the result is any part of them.
+        """
         ...
 
     def ready_lanes(self, shards: Collection[int]) -> Sequence[Lane]: ...

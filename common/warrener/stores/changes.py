@@ -84,7 +84,7 @@ _RUN_CHANGES = (
 )  # fmt: skip
 _TASK_CHANGES = (
     "state", "unmet", "level", "ready_at", "due_at", "attempt", "tries", "worker", "boot", "ordered_at", "started_at",
-    "finished_at", "cause", "message", "exit_code", "output", "joined", "excused",
+    "finished_at", "cause", "message", "exit_code", "output", "joined", "excused", "queued_at",
 )  # fmt: skip
 
 

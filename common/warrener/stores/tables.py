@@ -38,7 +38,7 @@ from sqlalchemy import (
 from warrener.errors import StoreRefused
 from warrener.ids import DEFAULT_PROJECT, RunId
 from warrener.rules.data.circuits import Circuit
-from warrener.rules.ordering import NEVER
+from warrener.rules.ordering import NEVER, Turn
 from warrener.store import dispatch
 from warrener.values.instants import EARLIEST, LATEST
 
@@ -268,6 +268,7 @@ tasks = Table(
     Column("level", SmallInteger, nullable=False),  # 9 - priority, less what ageing gave; 0 goes first
     Column("minus_path_s", Double, nullable=False),  # expected seconds to the end of the run; the longest path first
     Column("ready_at", Moment),
+    Column("queued_at", Moment),  # orders ready tasks; see `warrener.rules.ordering.Arrivals`
     Column("due_at", Moment),  # when the owner must look again: retry, grace, order, lease; not for age
     Column("attempt", Integer, nullable=False),
     Column("tries", Integer, nullable=False),  # failed tries that count against `retry`
@@ -287,7 +288,7 @@ tasks = Table(
     Column("changed", BigInteger),  # the change number of its last write; the database gives it
     Column("owner", Text),  # that of its run; none in tasks of earlier releases
     PrimaryKeyConstraint("run", "n"),
-    _partial("tasks_ready", IS_READY, "shard", "lane", "level", "deadline_at", "minus_path_s", "ready_at", "run", "n"),
+    _partial("tasks_ready", IS_READY, "shard", "lane", *Turn._fields),
     _partial("tasks_ageing", text("state = 'ready' AND level > 0 AND priority + level > 7"), text(AGEING)),
     _partial("tasks_due", text("due_at IS NOT NULL"), "due_at"),
     _partial("tasks_late", HAS_DEADLINE, "deadline_at"),

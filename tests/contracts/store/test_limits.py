@@ -103,6 +103,7 @@ async def test_tasks_are_found_by_their_turn_and_by_their_workers(store: Store) 
     ready = [task_row(RUN, n, level=5 - n) for n in range(3)]
     done = task_row(RUN, 3, state=State.SUCCEEDED, worker="a", policy='{"together":{"by":"host"}}')
     await add(store, *ready, done, task_row(RUN, 4, state=State.RUNNING, worker="a"))
-    assert await store.read(lambda tx: [tx.tasks.ahead(row, 9) for row in ready]) == [2, 1, 0]
+    assert await store.read(lambda tx: [len(tx.tasks.ahead(row, ["job"], 9)) for row in ready]) == [2, 1, 0]
+    assert await store.read(lambda tx: tx.tasks.ahead(ready[0], ["env", "job"], 9)) == [(RUN, "t2"), (RUN, "t1")]
     assert await store.read(lambda tx: tx.tasks.first_together(RUN)) == "a"
     assert [row.n for row in await store.read(lambda tx: tx.tasks.at_workers(["a"]))] == [4]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from operator import attrgetter
 from random import Random
 
 import pytest
@@ -38,7 +39,7 @@ async def test_a_task_comes_back_as_it_was(store: Store) -> None:
     row = task_row(RUN)
     await add(store, row)
     row.state, row.attempt, row.tries, row.worker, row.boot = State.FAILED, 3, 2, "w", "b"
-    row.ready_at = row.due_at = row.ordered_at = row.started_at = row.finished_at = NOW
+    row.ready_at = row.queued_at = row.due_at = row.ordered_at = row.started_at = row.finished_at = NOW
     row.cause, row.message, row.exit_code, row.output = "exit", 'it\'s ☃ "so"', -9, '{"a":"\\u0000"}'
     await store.transact(lambda tx: tx.write(Changes(tasks=[TaskChange(row, State.READY, 0)])))
     found = (await store.read(lambda tx: tx.tasks.load([row.ref])))[row.ref]
@@ -67,18 +68,15 @@ async def test_ready_tasks_come_in_their_turn(store: Store) -> None:
             new_run_id(NOW + timedelta(milliseconds=rng.randrange(3)), 1, rng), rng.randrange(5),
             level=rng.randrange(3), ready_at=NOW + timedelta(seconds=rng.randrange(3)),
             deadline_at=rng.choice([NEVER, NOW, NOW + timedelta(seconds=5)]), minus_path_s=-rng.randrange(3),
+            queued_at=NOW - timedelta(seconds=rng.randrange(2)),
         )
         for _ in range(200)
     ]  # fmt: skip
     apart = [task_row(RUN, 7, shard=2), task_row(RUN, 8, lane="env"), task_row(RUN, 9, state=State.ORDERED)]
     await add(store, *rows, *apart)
     found = await store.read(lambda tx: tx.tasks.ready([0, 1], "job", 150))
-    turns = sorted(
-        Turn(row.level, row.deadline_at, row.minus_path_s, row.ready_at or NOW, row.run, row.n) for row in rows
-    )
-    assert [
-        Turn(row.level, row.deadline_at, row.minus_path_s, row.ready_at or NOW, row.run, row.n) for row in found
-    ] == turns[:150]
+    turns = sorted(map(attrgetter(*Turn._fields), rows))
+    assert [*map(attrgetter(*Turn._fields), found)] == turns[:150]
     assert sorted(await store.read(lambda tx: tx.tasks.ready_lanes([1, 2]))) == ["env", "job"]
     assert await store.read(lambda tx: tx.tasks.ready_lanes([0])) == []
 

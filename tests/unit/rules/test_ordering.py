@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections import Counter
 from datetime import UTC, datetime, timedelta
+from itertools import combinations
 
 from hypothesis import given
 from hypothesis import strategies as st
 
 from warrener.ids import RunId
-from warrener.rules.ordering import BOTTOM, STEP, TOP, Floor, Turn, aged_level, level_of
+from warrener.rules.ordering import BOTTOM, SIMULTANEOUS, STEP, TOP, Arrivals, Floor, Turn, aged_level, level_of
 
 NOW = datetime(2026, 3, 1, tzinfo=UTC)
 PRIORITIES = st.integers(0, 9)
@@ -24,12 +25,13 @@ def test_the_highest_priority_stands_on_the_top_level() -> None:
 def test_level_goes_before_deadline_before_age_before_number() -> None:
     run, later = RunId("a" * 16), NOW + timedelta(hours=1)
     turns = [
-        Turn(0, later, 0, later, run, 9),
-        Turn(1, NOW, 0, later, run, 0),
-        Turn(1, later, -30, later, run, 7),
-        Turn(1, later, -20, NOW, run, 5),
-        Turn(1, later, -20, later, run, 1),
-        Turn(1, later, -20, later, run, 2),
+        Turn(0, later, later, 0, later, run, 9),
+        Turn(1, NOW, later, 0, later, run, 0),
+        Turn(1, later, NOW, 0, later, run, 8),
+        Turn(1, later, later, -30, later, run, 7),
+        Turn(1, later, later, -20, NOW, run, 5),
+        Turn(1, later, later, -20, later, run, 1),
+        Turn(1, later, later, -20, later, run, 2),
     ]
     assert sorted({*turns}) == turns
 
@@ -55,3 +57,15 @@ def test_every_waiting_priority_has_its_part_of_any_400_starts(waiting: set[int]
 
 def test_a_clock_that_went_back_does_not_lower() -> None:
     assert aged_level(4, timedelta(hours=-5)) == level_of(4)
+
+
+@given(st.lists(st.tuples(st.sampled_from("abc"), st.sampled_from([0, 0.4, 1, 90])), max_size=30))
+def test_only_the_same_run_or_a_simultaneous_arrival_shares_a_queue_time(arriving: list[tuple[str, float]]) -> None:
+    arrivals, now, queued = Arrivals(), NOW, []
+    for run, pause_s in arriving:
+        now += timedelta(seconds=pause_s)
+        queued.append((run, now, arrivals.queue_time(RunId(run), now)))
+    for (run, ready_at, queued_at), (later_run, later_ready_at, later_queued_at) in combinations(queued, 2):
+        assert later_queued_at > queued_at or later_run == run or later_ready_at - ready_at < SIMULTANEOUS
+    if len({run for run, _, _ in queued}) == 1:
+        assert len({queued_at for _, _, queued_at in queued}) == 1

@@ -12,6 +12,7 @@ from sqlalchemy import ColumnElement, Connection, Insert, Row, TextClause, bindp
 
 from warrener.lanes import Lane
 from warrener.rules.limits import Portion, StartRate
+from warrener.rules.ordering import Turn
 from warrener.store.limits import Bucket, Charge, Hold, Holder, KeptLimit, LimitRow, Standing
 from warrener.stores.rows import Rows, one_of
 from warrener.stores.tables import (
@@ -65,7 +66,7 @@ class SqlLimits:
 
     def tasks(self, lines: Collection[Lane], limit: int, *, in_flight: bool) -> Sequence[Holder]:
         since = tasks.c.ordered_at if in_flight else tasks.c.ready_at
-        order = (since,) if in_flight else (tasks.c.level, tasks.c.deadline_at, tasks.c.minus_path_s, since)
+        order = (since,) if in_flight else tuple(tasks.c[name] for name in Turn._fields)
         query = select(tasks.c.run, tasks.c.name, since).where(IS_IN_FLIGHT if in_flight else IS_READY)
         among, given = one_of(self._connection, tasks.c.lane, lines)
         rows = self._connection.execute(query.where(among).order_by(*order).limit(limit), given)

@@ -18,10 +18,10 @@ from functools import lru_cache
 
 from sqlalchemy import BigInteger, ColumnElement, Integer, Text, TextClause, TextualSelect, bindparam, text
 
-from warrener.rules.ordering import BOTTOM, MOST_LIFTS, STEP
+from warrener.rules.ordering import BOTTOM, MOST_LIFTS, STEP, Turn
 from warrener.stores.tables import AGEING, to_microseconds
 
-_ORDER = "level, deadline_at, minus_path_s, ready_at, run, n"
+_ORDER = ", ".join(Turn._fields)
 _STANDING = "state = 'ready' AND shard = {0} AND lane = :lane"
 _UNION = " UNION ALL "
 _AT_ONCE = 16

@@ -70,7 +70,7 @@ _MOST_GROUPS = 100
 """How many full groups a query leaves out: a statement may not grow without a bound."""
 
 _SET_BACK_READY = text(
-    "UPDATE tasks SET ready_at = ready_at - :ahead, due_at = due_at - :ahead"
+    "UPDATE tasks SET ready_at = ready_at - :ahead, queued_at = queued_at - :ahead, due_at = due_at - :ahead"
     " WHERE state = 'ready' AND shard IN :shards AND ready_at > :now"
 ).bindparams(bindparam("shards", expanding=True))
 _SET_BACK_RETRIES = text(
@@ -240,11 +240,14 @@ class SqlTasks:
         query = line.first(self._connection.dialect.name, owned(shards), _LIGHT)
         return self._read(self._connection.execute(query, {"lane": lane, "limit": limit}))
 
-    def ahead(self, row: TaskRow, most: int) -> int:
-        turn = tuple_(*(tasks.c[name] for name in Turn._fields)) < tuple(getattr(row, name) for name in Turn._fields)
-        same = IS_READY, tasks.c.shard.in_(select(all_shards.c.shard)), tasks.c.lane == row.line
-        some = select(tasks.c.n).where(*same, turn).limit(most)
-        return self._connection.scalar(select(func.count()).select_from(some.subquery())) or 0
+    def ahead(self, row: TaskRow, lines: Collection[Lane], limit: int) -> Sequence[tuple[RunId, str]]:
+        turn = [tasks.c[name] for name in Turn._fields]
+        is_before = tuple_(*turn) < tuple(getattr(row, name) for name in Turn._fields)
+        in_lines, given = one_of(self._connection, tasks.c.lane, lines)
+        is_waiting = IS_READY, tasks.c.shard.in_(select(all_shards.c.shard)), in_lines
+        some = select(*turn, tasks.c.name).where(*is_waiting, is_before).limit(limit).subquery()
+        query = select(some.c.run, some.c.name).order_by(*(some.c[name] for name in Turn._fields))
+        return [(run, name) for run, name in self._connection.execute(query, given)]
 
     def at_workers(self, workers: Collection[str]) -> Sequence[TaskRow]:
         theirs, given = one_of(self._connection, tasks.c.worker, workers)

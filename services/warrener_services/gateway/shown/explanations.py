@@ -235,7 +235,7 @@ def _turn(task: TaskRow) -> str:
     if task.deadline_at != NEVER:
         by.append("its deadline")
     if task.minus_path_s:
-        by.append(f"an expected {_roughly(-task.minus_path_s)} to the end of its longest path")
+        by.append(f"its age, an expected {_roughly(-task.minus_path_s)} to the end of its longest path")
     by += ["lent by those that wait for it"] * (policy_of(task.policy).own is not None)
     return f"it starts when its turn comes ({', '.join(by)})"
 

@@ -13,8 +13,9 @@ from functools import cache, cached_property
 
 from warrener.client.views.fleet import WorkerView
 from warrener.client.views.scheduling import ShareView
-from warrener.ids import WorkerName
-from warrener.lanes import BOUND, Lane
+from warrener.ids import TaskRef, WorkerName
+from warrener.kinds import Kind
+from warrener.lanes import BOUND, Lane, lane_in, of_kind, site_in
 from warrener.rules.placing.amounts import ONE_SLOT, Amounts
 from warrener.rules.placing.costs import Candidate, Place, terms_ms
 from warrener.rules.placing.reservations import End, left_s, rarely_above_s, soonest, vacancy
@@ -114,10 +115,30 @@ class Outlook:
         return f"{says}: add slots, or reserve fewer" if left < weight <= slots else None
 
     def standing(self, task: TaskRow, run: RunRow) -> str:
-        """Say in further sentences where a ready task stands in its line, and how its share is used."""
-        ahead = self.tx.tasks.ahead(task, _COUNTED)
-        says = f" Its place in its line is {ahead + 1}." if ahead < _COUNTED else f" {_COUNTED:,} or more are ahead."
+        """Return further sentences on the ready tasks that go before a task, and on the use of its share."""
+        ahead = self.tx.tasks.ahead(task, self._competing_lines(task), _COUNTED)
+        if not ahead:
+            says = " No ready task is ahead of it."
+        elif len(ahead) == _COUNTED:
+            says = f" {_COUNTED:,} or more ready tasks are ahead of it."
+        else:
+            count = (
+                "1 ready task is ahead of it:"
+                if len(ahead) == 1
+                else f"{len(ahead)} ready tasks are ahead of it, first"
+            )
+            says = f" {count} {ahead[0][1]} of run {ahead[0][0]}."
         return says + (f" {share}." if (share := self.share(task.lane, run)) else "")
+
+    def _competing_lines(self, task: TaskRow) -> list[Lane]:
+        """Return the lines with ready tasks that may want the same workers as a task."""
+        served = (of_kind(Kind(worker.kind), worker.apps) for worker in self.workers)
+        lanes = {task.lane}.union(*(its for its in served if task.lane in its))
+        return [
+            line
+            for line in self._ready_lines
+            if lane_in(line) in lanes and (not task.site or site_in(line) in ("", task.site))
+        ]
 
     def share(self, lane: Lane, run: RunRow) -> str:
         """Say how much of a lane the share of a run has used; empty without shares, or if nobody else has used any."""
@@ -187,7 +208,8 @@ class Outlook:
             if (one.run, one.n) == task.ref:
                 yield f"room on {worker} is reserved for it, and it starts {by}"
                 return
-            yield f"room on {worker} is reserved for a task of run {one.run}, which starts {by}"
+            holder = next((row.name for row in self.tx.tasks.load([TaskRef(one.run, one.n)]).values()), "a task")
+            yield f"room on {worker} is reserved for {holder} of run {one.run}, which starts {by}"
         for name, reserve in self.file.reserves.get(task.lane, {}).items():
             if name != policy.task_class and not reserve.lend:
                 yield f"the class {name} has reserved {reserve.slots[task.lane]} of the slots of each site"
@@ -222,6 +244,10 @@ class Outlook:
 
     def _means_s(self, workflow: str) -> Mapping[str, float]:
         return self.tx.run_times.of(workflow, _MOST_MEANS)
+
+    @cached_property
+    def _ready_lines(self) -> Sequence[Lane]:
+        return self.tx.tasks.ready_lanes([row.shard for row in self.tx.shards.all()])
 
     @cached_property
     def _pauses(self) -> dict[tuple[str, str], Drain]:

@@ -106,7 +106,7 @@ class _Heap(Generic[T]):
 
 
 class Band:
-    """Lines of one lane, priority and class. `condition`: what all of them are blocked on, if anything."""
+    """Lines of one lane, tier and class. `condition`: what all of them are blocked on, if anything."""
 
     __slots__ = ("_keys", "_ledger", "_lines", "condition")
 

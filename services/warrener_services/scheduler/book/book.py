@@ -21,6 +21,7 @@ from warrener.lanes import Lane
 from warrener.messages.usage import KnownProgress
 from warrener.rules.alerts import Alert
 from warrener.rules.credit import smooth_rate
+from warrener.rules.ordering import Arrivals
 from warrener.rules.placing.amounts import NOTHING, Amounts
 from warrener.rules.placing.costs import Attribute
 from warrener.rules.placing.reservations import Vacancy
@@ -92,6 +93,7 @@ class LaneLoad:
     typical_s: float = 0.0
     """The mean run time of late; right also after the first few tasks."""
     endings: ExpectedEnds = field(default_factory=ExpectedEnds)
+    arrivals: Arrivals = field(default_factory=Arrivals)
     classes: Counter[str] = field(default_factory=Counter)
     """The slots in flight by class."""
     reservations: dict[tuple[int, Hashable], Reservation] = field(default_factory=dict)

@@ -21,7 +21,7 @@ from warrener_services.scheduler.book.window import CAPACITY, Window
 
 Condition = tuple[str, str]
 """One of the following words, and the name of a limit or of a lane."""
-LIMIT, RATE, ROOM, MATCH, PAUSE = "limit", "rate", "room", "match", "pause"
+LIMIT, RATE, ROOM, MATCH, PAUSE, RESERVE = "limit", "rate", "room", "match", "pause", "reserve"
 
 _ROWS = 20_000
 _LEAST_ROWS = 32
@@ -33,7 +33,7 @@ _MATCHED_AT_ONCE, _REST_FOR_EACH = 100, timedelta(milliseconds=5)
 
 @dataclass(slots=True)
 class LaneLines:
-    """The lines of a lane. `bands` has those that are not blocked, by priority and class."""
+    """The lines of a lane. `bands` has those that are not blocked, by `Profile.tier` and class."""
 
     ledger: Ledger = field(default_factory=Ledger)
     floor: Floor = field(default_factory=Floor)
@@ -183,7 +183,7 @@ class Lines:
     def _enter(self, lane: LaneLines, line: ReadyLine, turn: Turn) -> None:
         if line.key and blocked_on(line) in (PAUSE, MATCH):
             self._come_back(lane, line.key)  # its end is no burst
-        key = line.profile[:2]
+        key = line.profile.tier, line.profile.task_class
         if key not in lane.bands:
             lane.bands[key] = Band(lane.ledger)
         lane.bands[key].put(line, turn)

@@ -10,6 +10,7 @@ from warrener.kinds import Kind
 from warrener.lanes import BOUND, line_of
 from warrener.rules.fleet.penalties import SUSPECT
 from warrener.rules.limits import uses_of
+from warrener.rules.ordering import NEVER
 from warrener.rules.placing.amounts import Amounts, need_of
 from warrener.rules.profiles import Profile, profile_text
 from warrener.store.tasks import TaskRow
@@ -19,7 +20,7 @@ from warrener_services.scheduler.book.book import Book
 
 def profile_of(book: Book, row: TaskRow, section: str | None = None) -> Profile:
     """Return the profile of a task; `section`: that of its next attempt, if it differs from the row's."""
-    profile = _by_policy(row.policy, row.priority, row.weight)
+    profile = _by_policy(row.policy, row.priority, row.weight, row.deadline_at != NEVER)
     pauses = book.fleet.restraints.pauses
     if row.kind == Kind.CALL and not (profile.run or book.told_apart or pauses or book.deaths or book.limits.kept):
         return profile
@@ -40,7 +41,7 @@ def profile_of(book: Book, row: TaskRow, section: str | None = None) -> Profile:
         owner if "owner" in book.told_apart or ("owner", owner) in pauses else "",
         row.workflow if ("workflow", row.workflow) in pauses else "",
         row.project if "project" in book.told_apart or ("project", row.project) in pauses else "",
-        marks,
+        marks, profile.has_deadline,
     )  # fmt: skip
 
 
@@ -59,11 +60,11 @@ def has_short_line(book: Book, like: TaskRow) -> bool:
 
 
 @lru_cache(maxsize=4096)
-def _by_policy(text: str, priority: int, weight: int) -> Profile:
+def _by_policy(text: str, priority: int, weight: int, has_deadline: bool) -> Profile:  # noqa: FBT001 - a cache key
     """Return the part of a profile that many tasks share. Any `run` stands for the task's own."""
     policy = policy_of(text)
     said = policy.model_dump_json(include={"requires", "spread", "together"}, exclude_defaults=True)
     asks = "" if said == "{}" else hashlib.blake2b(said.encode(), digest_size=8).hexdigest()
     guest = ("g" if policy.on_site_lost == "wait" else "G") if policy.portable else ""
     run = "*" if policy.spread or policy.together else ""
-    return Profile(priority, policy.task_class, Amounts(weight), asks, run=run, marks=guest)
+    return Profile(priority, policy.task_class, Amounts(weight), asks, run=run, marks=guest, has_deadline=has_deadline)

@@ -179,10 +179,14 @@ class Tick:
             row.due_at = None  # it is held until another one ends
             self.held[row.run].append(row)
             return
-        ready_at = row.ready_at if what is Move.PLACE_ANEW and row.ready_at else self.now
+        if what is Move.PLACE_ANEW and row.ready_at:
+            ready_at, queued_at = row.ready_at, row.queued_at or row.ready_at
+        else:
+            ready_at, queued_at = self.now, self._queue_time(row)
         level = aged_level(row.priority, self.now - ready_at)
         self.move(
-            row, what, ready_at=ready_at, level=level, due_at=self.runs.grace_ends_at(row, ready_at),
+            row, what, ready_at=ready_at, queued_at=queued_at, level=level,
+            due_at=self.runs.grace_ends_at(row, ready_at),
             worker=None, boot=None, ordered_at=None, started_at=None, profile=first_profile(self.book, row),
         )  # fmt: skip
         if what is Move.PLACE_ANEW and row.ref in self._changed:
@@ -191,6 +195,12 @@ class Tick:
             self.move(row, Move.HOLD, due_at=None)
         elif row.due_at is not None and row.due_at < self.now:
             self.overdue[row.ref] = row, None
+
+    def _queue_time(self, row: TaskRow) -> datetime:
+        arrivals = self.book.lanes[row.lane].arrivals
+        if '"within":"lifo"' in row.policy:  # not parsed: the policy of a damaged row is examined in its turn
+            return arrivals.lifo_queue_time(self.now, self.book.scheduling.file.max_pass)
+        return arrivals.queue_time(row.run, self.now)
 
     def amend(self, row: TaskRow, **fields: Any) -> None:
         """Set fields by which the book counts or orders a task, whose state stays."""

@@ -123,9 +123,9 @@ def test_taken_slots_are_counted() -> None:
         ({"deadline_at": NEVER}, "(priority 4)"),
         (
             {"deadline_at": NEVER, "minus_path_s": -0.25},
-            "(priority 4, an expected 0.25 s to the end of its longest path)",
+            "(priority 4, its age, an expected 0.25 s to the end of its longest path)",
         ),
-        ({"priority": 9, "minus_path_s": -7200}, "(priority 9, its deadline, an expected 2 h to the end"),
+        ({"priority": 9, "minus_path_s": -7200}, "(priority 9, its deadline, its age, an expected 2 h to the end"),
     ],
 )
 def test_a_turn_says_by_what_it_comes(fields: Any, turn: str) -> None:

@@ -158,6 +158,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("level", sa.SmallInteger, nullable=False),
         sa.Column("minus_path_s", sa.Double, nullable=False),
         sa.Column("ready_at", sa.BigInteger),
+        sa.Column("queued_at", sa.BigInteger),
         sa.Column("due_at", sa.BigInteger),
         sa.Column("attempt", sa.Integer, nullable=False),
         sa.Column("tries", sa.Integer, nullable=False),
@@ -194,7 +195,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
     _create_partial_index(
         "tasks_ready",
         "tasks",
-        ["shard", "lane", "level", "deadline_at", "minus_path_s", "ready_at", "run", "n"],
+        ["shard", "lane", "level", "deadline_at", "queued_at", "minus_path_s", "ready_at", "run", "n"],
         "state = 'ready'",
     )
 

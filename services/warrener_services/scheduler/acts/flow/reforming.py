@@ -52,11 +52,11 @@ def take_urgency(tick: Tick, row: TaskRow, like: TaskRow) -> None:
         pass_urgency_down(tick, row, with_priority=row.priority != priority)
 
 
-def keep_ages(tick: Tick, ages: Iterable[tuple[TaskRow, datetime]]) -> None:
+def keep_ages(tick: Tick, ages: Iterable[tuple[TaskRow, datetime, datetime | None]]) -> None:
     """Let tasks that stand in line anew keep the time that they have waited."""
-    for row, ready_at in ages:
-        if row.state is State.READY and row.ready_at != ready_at:
-            tick.amend(row, ready_at=ready_at, level=aged_level(row.priority, tick.now - ready_at))
+    for row, ready_at, queued_at in ages:
+        if row.state is State.READY and (row.ready_at, row.queued_at) != (ready_at, queued_at):
+            tick.amend(row, ready_at=ready_at, queued_at=queued_at, level=aged_level(row.priority, tick.now - ready_at))
 
 
 def fits_its_items(row: TaskRow, like: TaskRow) -> bool:

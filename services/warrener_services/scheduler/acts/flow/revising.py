@@ -114,7 +114,9 @@ def revise(
     if run.state in FINAL and not opened:
         raise Unfit("no task of it failed, or has another form")
     refuse_busy(whole.at_work(opened))
-    ages = [(row, row.ready_at) for row in course.rows.values() if row.state is State.READY and row.ready_at]
+    ages = [
+        (row, row.ready_at, row.queued_at) for row in course.rows.values() if row.state is State.READY and row.ready_at
+    ]
     _take_over(tick, run, revision)
     reshaped = {revision.after[name].n for name in reworked} & opened
     for task in revision.after.values():

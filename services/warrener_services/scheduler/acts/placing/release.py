@@ -16,6 +16,8 @@ from warrener.ids import WorkerName
 from warrener.kinds import Kind
 from warrener.lanes import Lane
 from warrener.rules.credit import LONG
+from warrener.rules.placing.amounts import Amounts
+from warrener.rules.placing.costs import Backfill
 from warrener.rules.profiles import Profile, profile_text
 from warrener.rules.shares import QUANTUM_S
 from warrener.states import Move
@@ -28,14 +30,15 @@ from warrener_services.scheduler.acts.placing.allowance import Allowance
 from warrener_services.scheduler.acts.placing.bodies import body_of, fault_of_next
 from warrener_services.scheduler.acts.placing.keeping import give_back, take_limits
 from warrener_services.scheduler.acts.placing.parcels import send_all
-from warrener_services.scheduler.acts.placing.paths import expected_s
+from warrener_services.scheduler.acts.placing.paths import expected_s, promised_s
 from warrener_services.scheduler.acts.placing.placer import Placer, Unplaced, order_due
+from warrener_services.scheduler.acts.placing.reserving import backfill_beside_reserves
 from warrener_services.scheduler.acts.sites import astray
 from warrener_services.scheduler.book.bands import ReadyLine
 from warrener_services.scheduler.book.expected_ends import expected_end
 from warrener_services.scheduler.book.fleet.workers import KnownWorker
 from warrener_services.scheduler.book.history import SHORTEST_S
-from warrener_services.scheduler.book.lines import PAUSE, ROOM
+from warrener_services.scheduler.book.lines import PAUSE, RESERVE, ROOM
 from warrener_services.scheduler.book.soundness import IMPOSSIBLE, has_possible_numbers, set_aside
 from warrener_services.scheduler.tick.admin_files import tell_apart
 from warrener_services.scheduler.tick.profiles import profile_of
@@ -64,7 +67,9 @@ def release(tick: Tick) -> None:
             is_crowded = book.lanes[lane].is_cut_short or lines.wake((ROOM, lane))
             fronts = lines.fronts(its)
             if fronts and (workers := book.fleet.of_lane(lane, tick.now)):
-                turns.append((min([rank[2] for rank, _ in fronts]), lane, workers, is_crowded))
+                first = min([rank[2] for rank, _ in fronts])
+                # Queue times and paths are only comparable within a lane.
+                turns.append(((first.level, first.deadline_at, first.ready_at), lane, workers, is_crowded))
             else:
                 book.lanes[lane].reservations, book.lanes[lane].is_cut_short = {}, False
     for _, lane, workers, is_crowded in sorted(turns, key=itemgetter(0, 1)):  # lanes may want the same limit
@@ -90,6 +95,8 @@ class _Release:
         self._steps = 0
         self._crowded = -1
         """The highest priority that has found no room."""
+        self._backfill: Backfill | None = None
+        """The terms for starting before a heavy task that waits for enough slots beside the reserves."""
 
     def run(self) -> None:
         try:
@@ -104,6 +111,8 @@ class _Release:
             for line in self._passing:
                 if line.passed:
                     self._book.lines.block(line, (ROOM, self._lane), line.name)
+            if self._backfill is not None:
+                self._book.lines.wake((RESERVE, self._lane))  # the other schedulers must see it in our demand
         self._tick.doing = None
         self._load.is_cut_short = self._steps >= MOST_STEPS
         if self._load.is_cut_short:
@@ -119,19 +128,19 @@ class _Release:
         if not owed and not (fronts and has_credit):
             return False
         line = min(owed or fronts, key=itemgetter(0))[1]
-        leading, period = line.profile.priority, self._book.scheduling.file.floor
-        waiting = {one.profile.priority for _, one in fronts}
+        leading, period = line.profile.tier, self._book.scheduling.file.floor
+        waiting = {one.profile.tier for _, one in fronts}
         if len(waiting) == 1 or not period or (owed and allowance.reserves[line.profile.task_class].strict):
             return self._serve(line)
         turn, before = self._lines.floor.turn(waiting, leading, period), len(self._ordered)
         if turn is None:
             goes_on = self._try(line, line.window.first)
         else:
-            low = min((one for one in fronts if one[1].profile.priority == turn), key=itemgetter(0))[1]
+            low = min((one for one in fronts if one[1].profile.tier == turn), key=itemgetter(0))[1]
             if owed and not allowance.spares_reserves(low.profile.need.slots, lifted=True):
                 return self._try(line, line.window.first)
-            goes_on = self._try(low, low.window.oldest, lifted=max(waiting))
-        if len(self._ordered) > before:
+            goes_on = self._try(low, low.window.oldest, lifted=max(one.profile.priority for _, one in fronts))
+        if len(self._ordered) > before and self._backfill is None:  # else the turn of a heavy task is not over
             self._lines.floor = self._lines.floor.after(turn, period)
         return goes_on
 
@@ -150,7 +159,7 @@ class _Release:
         """Tell whether every task so far was ordered, and a line has another one, with credit for it."""
         return not self._steps and self._allowance.ordered < self._allowance.credit.whole and len(line.window) > 0
 
-    def _try(self, line: ReadyLine, row: TaskRow | None, *, had: str | None = None, lifted: int | None = None) -> bool:
+    def _try(self, line: ReadyLine, row: TaskRow | None, *, had: str | None = None, lifted: int | None = None) -> bool:  # noqa: PLR0911 - one for each check
         """Order a task, or block its line; return whether the release goes on.
 
         `had`: its reserved worker. `lifted`: the floor has chosen it, before tasks of this priority.
@@ -166,8 +175,10 @@ class _Release:
         if had is None and not allowance.reserves and allowance.ordered >= self._credit_for(row, seconds):
             return False
         if allowance.reserves and not self._spares_reserves(row, profile, had, lifted=lifted is not None):
-            allowance.ordered = max(allowance.ordered, allowance.credit.whole)
-            return False
+            return self._wait_beside_reserves(line, row)
+        if self._backfill is not None and not self._may_backfill(self._backfill, row, profile):
+            self._wait_behind_heavy(line, row)
+            return True
         worker: WorkerName | Unplaced | None = None
         if had is not None or not self._placer.is_for_anybody(row, profile, seconds):
             worker = self._placer.place(row, line, profile, seconds, had)
@@ -244,6 +255,39 @@ class _Release:
         if allowance.owed(profile.task_class) or allowance.spares_reserves(row.weight, lifted=lifted):
             return True
         return row.weight > 1 and not self._placer.has_room(row, profile, had)
+
+    def _wait_beside_reserves(self, line: ReadyLine, row: TaskRow) -> bool:
+        """Leave a task waiting that would take reserved slots; return whether the release goes on.
+
+        Tasks behind a heavy one may still start if they do not delay it.
+        """
+        allowance = self._allowance
+        if row.weight == 1:
+            allowance.ordered = max(allowance.ordered, allowance.credit.whole)
+            return False
+        self._steps += 1
+        if self._backfill is None:
+            free = allowance.credit.free - allowance.ordered
+            self._backfill = backfill_beside_reserves(self._tick, row, free)
+        self._book.lines.block(line, (RESERVE, self._lane), line.name)
+        return True
+
+    def _wait_behind_heavy(self, line: ReadyLine, row: TaskRow) -> None:
+        """Leave a task waiting that would delay a heavy one. A shorter task of its line may still start."""
+        self._steps += 1
+        if len(line.passed) < PASSED_IN_A_LINE:
+            self._pass_over(row)
+        else:
+            self._book.lines.block(line, (RESERVE, self._lane), line.name)
+
+    def _may_backfill(self, terms: Backfill, row: TaskRow, profile: Profile) -> bool:
+        """Return whether a task can start without delaying the heavy one, and count the spare slots that it takes."""
+        if self._allowance.owed(profile.task_class) or promised_s(self._book.history, row) <= terms.within_s:
+            return True
+        if row.weight > terms.spare.slots:
+            return False
+        self._backfill = Backfill(terms.within_s, Amounts(terms.spare.slots - row.weight))
+        return True
 
     def _leave(
         self, line: ReadyLine, row: TaskRow, profile: Profile, why: Unplaced, *, had: str | None, is_lifted: bool

@@ -67,10 +67,32 @@ def _ends(tick: Tick, workers: Container[str]) -> dict[str, list[End]]:
     found: dict[str, list[End]] = defaultdict(list)
     for row in tick.book.in_flight.values():
         if row.worker is not None and row.worker in workers and row.state is not State.UNREACHABLE:
-            runs_s = (tick.now - (row.started_at or tick.now)).total_seconds()
             need = Amounts(row.weight, *read_profile(row.profile).need[1:])
-            found[row.worker].append((left_s(bound_s(tick.book.history, row), runs_s), need))
+            found[row.worker].append((_left_s(tick, row), need))
     return found
+
+
+def _left_s(tick: Tick, row: TaskRow) -> float:
+    return left_s(bound_s(tick.book.history, row), (tick.now - (row.started_at or tick.now)).total_seconds())
+
+
+def backfill_beside_reserves(tick: Tick, heavy: TaskRow, free: int) -> Backfill:
+    """Return the terms for starting before a task that needs more slots than are free beside the reserves of its lane.
+
+    Args:
+        tick: The current tick.
+        heavy: The waiting task. If it needs more than all unreserved slots, it starts when they are all free.
+        free: The unreserved slots that are free now.
+    """
+    held = {name for name, one in tick.book.scheduling.file.reserves[heavy.lane].items() if not one.lend}
+    ends = [
+        (_left_s(tick, row), Amounts(row.weight))
+        for row in tick.book.in_flight.values()
+        if row.lane == heavy.lane and read_profile(row.profile).task_class not in held
+    ]
+    free = max(0, free)
+    need = min(heavy.weight, free + sum(taken.slots for _, taken in ends))
+    return vacancy(Amounts(need), Amounts(free), ends).backfill
 
 
 def told(tick: Tick) -> Iterator[tuple[str, Reserved]]:

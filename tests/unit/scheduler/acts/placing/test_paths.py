@@ -49,7 +49,7 @@ def test_the_longest_path_goes_first_also_out_of_the_store(rig: Rig) -> None:
     rig.crash()
     assert rig.engine.book.ready == {}
     rig.hire(Hand("call-a", slots=1))
-    assert finished_one_by_one(rig) == ["longest", "chain", "end", "middle", "short", "least"]
+    assert finished_one_by_one(rig) == ["longest", "chain", "middle", "short", "least", "end"]  # the youngest last
 
 
 def test_priority_and_deadline_go_before_the_path(rig: Rig) -> None:
