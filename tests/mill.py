@@ -95,9 +95,9 @@ class Mill(Office):
         self.now += timedelta(**length or {"seconds": 1})
         self.settle()
 
-    def begin(self, tasks: Any, name: str = "w", top: Any = None, **request: Any) -> RunId:
+    def begin(self, tasks: Any, name: str = "w", top: Any = None, owner: str = "me", **request: Any) -> RunId:
         workflow = {"workflow": name, "tasks": tasks, **(top or {})}
-        asked = Submit(owner="me", workflow=workflow, runs=[RunRequest(key=f"k{next(self._numbers)}", **request)])
+        asked = Submit(owner=owner, workflow=workflow, runs=[RunRequest(key=f"k{next(self._numbers)}", **request)])
         (result,) = self.reply(asked).results
         assert result.run, result.problems
         self.settle()

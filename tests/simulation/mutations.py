@@ -184,7 +184,7 @@ def _pass_nothing_over() -> Sequence[Patch]:
 
 def _let_all_lead() -> Sequence[Patch]:
     """Give each run keys of its own in the cache."""
-    return [(waiting, "cache_key", lambda cache, body, context, run, inputs: run.id + cache["key"])]
+    return [(waiting, "cache_key", lambda packed, body, context, run, **_: run.id + packed["data"]["cache"]["key"])]
 
 
 def _wake_no_wait() -> Sequence[Patch]:

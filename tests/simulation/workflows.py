@@ -41,7 +41,7 @@ def _add_data(rng: Random, task: dict[str, Any]) -> None:
     if rng.random() < 0.3:
         task["produces"] = [f"made/{n}"]
     if rng.random() < 0.6 and ("call" in task or "job" in task):
-        task["cache"] = {"key": key, "ttl": rng.choice(("1s", "1s", "1d"))}
+        task["cache"] = {"key": key, "scope": "project", "ttl": rng.choice(("1s", "1s", "1d"))}
         if "call" in task:
             task["call"]["args"]["KEY"] = key
         else:

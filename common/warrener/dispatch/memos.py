@@ -58,7 +58,7 @@ class MemoReading:
             case About.STOP:
                 self._stop(self._waits.now.get(f"{subject}/{ANSWER}"))
             case About.LEFT | About.MADE:
-                self._leave(subject, memo.body if memo.about == About.MADE else None)
+                self._leave(subject, **(json.loads(memo.body) if memo.about == About.MADE else {}))
             case About.PROMISE:
                 self._promises[subject] = [
                     InterestRow(PROMISED + name, key, subject) for name, key in json.loads(memo.body)
@@ -107,11 +107,11 @@ class MemoReading:
         self._waits.now[wait.name] = wait._replace(progress=compact([ending("was cancelled", now)]), due_at=now)
         return True
 
-    def _leave(self, task: str, output: str | None) -> None:
+    def _leave(self, task: str, output: str | None = None, attempt: int = 0) -> None:
         self._promises[task] = []
         for sort in WAIT_SORTS:
             wait = self._waits.now.get(f"{task}/{sort}")
             if wait is not None and wait.is_open and not self._stop(wait):
                 self._waits.close(wait._replace(says=f"it stopped waiting for {wait.says or 'its first look'}"))
             elif wait is not None and sort == CACHE:
-                end_lead(self._journal, wait, output)
+                end_lead(self._journal, wait, output, attempt)

@@ -16,7 +16,7 @@ _KEPT_AT_LEAST = timedelta(hours=1)
 """Followers get the result that they have waited for, however short its `ttl` is."""
 
 
-def end_lead(journal: Journal, wait: WaitRow, output: str | None) -> None:
+def end_lead(journal: Journal, wait: WaitRow, output: str | None = None, attempt: int = 0) -> None:
     """Keep the result of a wait if it leads its key; without an output, let the next follower lead."""
     if not any(one.get("counted") == "executed" for one in json.loads(wait.progress)):
         return
@@ -32,7 +32,7 @@ def end_lead(journal: Journal, wait: WaitRow, output: str | None) -> None:
         journal.rows.results.drop([result.key])
     else:
         due_at = journal.now + max(timedelta(seconds=asked["ttl"]), _KEPT_AT_LEAST)
-        journal.rows.results.put(result._replace(output=output, at=journal.now, due_at=due_at))
+        journal.rows.results.put(result._replace(output=output, attempt=attempt, at=journal.now, due_at=due_at))
 
 
 def made_from(journal: Journal, version: VersionRow) -> Sequence[ResultRow]:

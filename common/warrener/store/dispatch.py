@@ -254,6 +254,8 @@ class ResultRow(NamedTuple):
     due_at: datetime | None = None
     is_void: bool = False
     """Whether it was invalidated while it was computed."""
+    attempt: int = 0
+    """The attempt that computed it. A rerun of the same task may replace its files with those of another key."""
 
 
 class TallyRow(NamedTuple):

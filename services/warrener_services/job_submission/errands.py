@@ -1,7 +1,7 @@
 """The errands of the cache: digest the inputs of a job, or fetch the outputs that another run has made.
 
 A cached job leaves the digest of its outputs in its run's folder. A copy with another digest is a miss: a later task
-may have changed them.
+may have changed them. Each attempt has its own digest file, because a rerun may write other outputs under another key.
 """
 
 from __future__ import annotations
@@ -51,14 +51,16 @@ class Errands:
 
         def write(folder: Path) -> None:
             with suppress(OSError, TaskFailed), entered(folder) as there:
-                replace_regular(there, _mark_of(folder, order.n).name, self._digest(folder, outputs).encode())
+                replace_regular(
+                    there, _mark_of(folder, order.n, order.attempt).name, self._digest(folder, outputs).encode()
+                )
 
         await in_thread(write, self._folder(order))
 
     async def _fetch(self, order: Order, errand: Json) -> None:
         own, names = OwnFolder(self._site.work, order.ref), errand["fetch"]
         theirs = self._site.run_folder(errand["run"], order.project)
-        expected = await in_thread(read_regular, _mark_of(theirs, errand["n"]), 100)
+        expected = await in_thread(read_regular, _mark_of(theirs, errand["n"], errand["attempt"]), 100)
         await in_thread(own.begin, self._folder(order))
         pieces = copied(theirs, await in_thread(inputs, theirs, names), own.files)
         while not await in_thread(lambda: next(pieces, True)):
@@ -80,8 +82,8 @@ class Errands:
         return digest.hexdigest()
 
 
-def _mark_of(run: Path, n: int) -> Path:
-    return run / f".cached-{n}"
+def _mark_of(run: Path, n: int, attempt: int) -> Path:
+    return run / f".cached-{n}-{attempt}"
 
 
 def _stamp(folder: Path, file: JobFile) -> str:

@@ -80,6 +80,90 @@ def test_another_key_or_an_old_result_is_a_miss(mill: Mill, cache: Any) -> None:
     assert mill.flying(ask(mill, cache=cache))
 
 
+def is_hit(mill: Mill, task: str = "a", workflow: str = "w", owner: str = "me", **fields: Any) -> bool:
+    """Run one cached call to its end, and return whether it needed no attempt."""
+    before = len(mill.orders)
+    mill.end(mill.begin({task: call(**fields)}, workflow, owner=owner))
+    return len(mill.orders) == before
+
+
+@pytest.mark.parametrize(
+    ("scope", "shares_with"),
+    [
+        (None, ["same"]),
+        ("workflow", ["same", "task"]),
+        ("owner", ["same", "task", "workflow"]),
+        ("project", ["same", "task", "workflow", "owner"]),
+    ],
+)
+def test_an_explicit_key_is_shared_only_as_far_as_its_scope(mill: Mill, scope: str | None, shares_with: Any) -> None:
+    cache = {"key": "monday"} | ({"scope": scope} if scope else {})
+    assert not is_hit(mill, cache=cache)
+    others: dict[str, Any] = {"same": {}, **{name: {name: "other"} for name in ("task", "workflow", "owner")}}
+    assert [name for name, other in others.items() if is_hit(mill, cache=cache, **other)] == shares_with
+
+
+def square_all(mill: Mill, tasks: Any, top: Any = None) -> list[int]:
+    """Run a workflow to its end, and return the arguments of the calls that were not cache hits."""
+    before, run = len(mill.orders), mill.begin(tasks, top=top)
+    while mill.flying():
+        mill.end()
+    assert mill.run(run).state == "succeeded"
+    return sorted(one.body["args"]["n"] for one in mill.orders[before:] if one.body.get("args"))
+
+
+@pytest.mark.parametrize("shape", ["map", "wide map", "chain", "sub-workflows", "chain of sub-workflows", "nested"])
+def test_an_explicit_key_belongs_to_the_value_of_its_item(mill: Mill, shape: str) -> None:
+    cached = call(cache={"key": "monday"}, args={"n": "{{ item }}"})
+    inner = {"params": {"n": 0}, "tasks": {"a": {**cached, **call(args={"n": "{{ params.n }}"})}}}
+    middle = {"params": {"n": 0}, "tasks": {"a": {"workflow": "inner", "params": {"n": "{{ params.n }}"}}}}
+    task = {
+        "map": cached,
+        "wide map": {**cached, "cache": {"key": "monday", "scope": "project"}},
+        "sub-workflows": {"workflow": "inner", "params": {"n": "{{ item }}"}},
+        "nested": {"workflow": "middle", "params": {"n": "{{ item }}"}},
+    }.get(shape.removeprefix("chain of "), cached)
+    for items, computed in (([1, 2], [1, 2]), ([3, 2, 1], [3])):
+        tasks = {"a": {**task, "for_each": items}}
+        if shape.startswith("chain"):
+            tasks = {"first": call(for_each=items), "a": {**task, "needs": [{"task": "first", "each": True}]}}
+        assert square_all(mill, tasks, {"workflows": {"inner": inner, "middle": middle}}) == computed
+
+
+def test_items_share_a_wide_key_that_mentions_them(mill: Mill) -> None:
+    cache = {"key": "{{ item > 1 }}", "scope": "workflow"}
+    assert len(square_all(mill, {"a": call(cache=cache, for_each=[1, 2, 3], args={"n": "{{ item }}"})})) == 2
+
+
+@pytest.mark.parametrize(("scope", "computed"), [("task", 2), ("workflow", 1)])
+def test_two_calls_of_a_sub_workflow_share_only_a_wide_key(mill: Mill, scope: str, computed: int) -> None:
+    inner = {"tasks": {"a": call(cache={"key": "k", "scope": scope}, args={"n": 1})}}
+    tasks = {"one": {"workflow": "inner"}, "two": {"workflow": "inner"}}
+    assert len(square_all(mill, tasks, {"workflows": {"inner": inner}})) == computed
+
+
+def test_a_rerun_with_a_changed_upstream_output_misses(mill: Mill) -> None:
+    run = mill.begin({"a": call(), "b": call(cache=True, args={"n": "{{ tasks.a.output }}"})})
+    for upstream, result in ((1, "of 1"), (2, "of 2"), (1, None)):
+        mill.end(output=upstream)
+        assert bool(mill.flying()) == (result is not None)
+        mill.end(output=result)
+        assert mill.task(run, 1).output == f'"of {upstream}"'
+        mill.wish(run, "rerun", tasks=["a"])
+
+
+def test_a_hit_names_the_attempt_whose_files_it_wants(mill: Mill) -> None:
+    mill.hire(jobber("j"))
+    job = {"argv": ["x", "{{ tasks.a.output }}"], "outputs": ["f"]}
+    run = mill.begin({"a": call(), "b": {"cache": True, "job": job}})
+    for upstream in (1, 2):
+        mill.end(output=upstream)
+        mill.end()
+        mill.wish(run, "rerun", tasks=["a"])
+    mill.end(output=1)
+    assert mill.flying()[0].body == {"errand": {"fetch": ["f"], "run": run, "n": 1, "attempt": 1}}
+
+
 def test_the_items_of_a_map_share_their_work_and_a_person_is_asked_once(mill: Mill) -> None:
     run = mill.begin(
         {"a": call(cache=True, for_each=[1, 2, 1, 1], args={"n": "{{ item }}"}), "b": call(cache=True, approve=True)}

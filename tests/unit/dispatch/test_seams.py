@@ -91,9 +91,10 @@ def test_a_result_is_not_kept_under_the_key_of_other_work(mill: Mill, how: str) 
     assert mill.task(other).output == '"old"'
 
 
-def test_inner_workflows_of_one_name_have_the_scopes_of_their_outer_ones(mill: Mill) -> None:
+@pytest.mark.parametrize("scope", ["task", "workflow"])
+def test_inner_workflows_of_one_name_have_the_scopes_of_their_outer_ones(mill: Mill, scope: str) -> None:
     for name in ("one", "two", "one"):
-        within(mill, call(cache={"key": "k", "scope": "workflow"}), name)
+        within(mill, call(cache={"key": "k", "scope": scope}), name)
         mill.end()
     assert len(mill.orders) == 2
 

@@ -26,7 +26,8 @@ def look_at_cache(inquiry: Inquiry, wait: WaitRow, asked: Fields, progress: Fiel
     is_gone = result is not None and result.ticket == asked.get("gone")
     if result is not None and not is_gone and wait.at - result.at < asked["ttl"] * SECOND:
         progress = _count(inquiry, wait, counted, counted or "returned")
-        hit = {"output": result.output, "run": result.run, "n": result.n, "ticket": result.ticket, **progress}
+        made_by = {"run": result.run, "n": result.n, "attempt": result.attempt}
+        hit = {"output": result.output, "made_by": made_by, "ticket": result.ticket, **progress}
         return WaitFinding(WakeReason.HIT, f"from the cache, made by {result.run}/{result.task}", hit, progress)
     result = ResultRow(
         key, wait.project, asked["workflow"], asked["task"], wait.run, wait.n, wait.root, wait.ticket, journal.now

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import datetime
 
@@ -127,18 +127,42 @@ def product_of(one: Json, context: Context, budget: Budget, place: str) -> dict[
     return found
 
 
-def cache_key(cache: Json, body: Context, context: Context, run: RunRow, inputs: str | None) -> str:
-    """Return the key of some work; `inputs` is the digest of its files. Raises TaskFailed(TEMPLATE)."""
-    work: Json = {name: value for name, value in body.items() if name not in _TERMS}
-    if "environment" in work:
-        work["environment"] = work["environment"]["digest"]
-    work = [work, inputs, context.get("awaited")]
-    if cache["key"] != "auto":
+def cache_key(
+    packed: Json, body: Context, context: Context, run: RunRow, *, callers: Sequence[Json], budget: Budget
+) -> str:
+    """Compute the cache key of a task.
+
+    Args:
+        packed: The packed section of the task, with the digest of its input files if it has any.
+        body: Its rendered section.
+        context: The values for the template of an explicit key.
+        run: The outermost run.
+        callers: The workflow tasks and items between that run and this task. Only the scope `task` uses them.
+        budget: The budget for the template.
+
+    Raises:
+        TaskFailed: The template of the key has no usable value.
+    """
+    cache, item = packed["data"]["cache"], packed.get("item", {})
+    if cache["key"] == "auto":
+        section = {name: value for name, value in body.items() if name not in _TERMS}
+        if "environment" in section:
+            section["environment"] = section["environment"]["digest"]
+        work: Json = [section, packed["passed"].get("inputs"), context.get("awaited")]
+    else:
         with placed("cache.key"):
-            if not (key := text_of(compile_template(cache["key"]), context, Budget(), "text")):
+            template = compile_template(cache["key"])
+            if not (key := text_of(template, context, budget, "text")):
                 raise ValueError("it is empty, and work that has nothing alike would share it")
-            work = [key, body.get("outputs")]
-    named = [run.project, cache["scope"], getattr(run, cache["scope"]), cache["version"], work]
+        # Whatever the scope, the items of a map share a result only if the key says which of them are alike.
+        work = [key, body.get("outputs"), {} if template.asks.names & item.keys() else item]
+    scopes: dict[str, Json] = {
+        "project": [],
+        "owner": [run.owner],
+        "workflow": [run.owner, run.workflow],
+        "task": [run.owner, run.workflow, callers, packed["task"], item],
+    }
+    named = [run.project, cache["scope"], scopes[cache["scope"]], cache["version"], work]
     return hashlib.sha256(json.dumps(named, sort_keys=True).encode()).hexdigest()
 
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from datetime import timedelta
 from typing import Literal, NamedTuple
 
-from pydantic import BaseModel, Field, ValidationError
+from pydantic import BaseModel, Field, ValidationError, model_validator
 
 from warrener.kinds import Kind
 from warrener.rules.retries import PositiveDuration
@@ -35,13 +35,22 @@ class Product(Written):
 
 
 class CacheFields(Written):
-    """The same work is done once within a scope, for as long as `ttl` says."""
+    """The same work is done once within a scope, for as long as `ttl` says.
+
+    The default scope is `project` for the automatic key, and `task` for an explicit key.
+    """
 
     key: ShortText = "auto"
-    scope: Literal["project", "workflow", "owner"] = "project"
+    scope: Literal["task", "workflow", "owner", "project"] = "project"
     ttl: PositiveDuration = timedelta(days=30)
     version: int = Field(default=1, ge=0, le=2**31, strict=True)
     inputs: Literal["digest", "fast"] = "digest"
+
+    @model_validator(mode="before")
+    @classmethod
+    def _narrow_explicit_key(cls, fields: Json) -> Json:
+        is_explicit = isinstance(fields, dict) and fields.get("key", "auto") != "auto"
+        return {"scope": "task", **fields} if is_explicit else fields
 
 
 class DeferFields(Written):

@@ -55,7 +55,7 @@ def _wake(tick: Tick, row: TaskRow, wakeup: Wakeup) -> None:
     elif reason is WakeReason.HIT and not packed["passed"].get("outputs"):
         succeed(tick, row, Move.DECIDE, output=value[0]["output"], cause=None, message=wakeup.says)
     elif reason is WakeReason.HIT:
-        errand = {"fetch": packed["passed"]["outputs"], "run": value[0]["run"], "n": value[0]["n"]}
+        errand = {"fetch": packed["passed"]["outputs"], **value[0]["made_by"]}
         _go_on(tick, row, packed, errand=errand, hit={**value[0], "says": wakeup.says})
     elif reason is WakeReason.LEAD:
         _go_on(tick, row, packed, leads=True)

@@ -31,8 +31,10 @@ from warrener.store.evidence import LogPiece, ParkedMessage
 from warrener.store.maps import MapRow
 from warrener.store.runs import RunRow
 from warrener.store.tasks import AttemptRow, Need, TaskChange, TaskRow, UsageRow
+from warrener.values.json_text import Json
 from warrener.workflows.ends import ends_of
 from warrener.workflows.fields.policy import is_said, may_be_dispatched, policy_of
+from warrener.workflows.items import read_part
 from warrener.workflows.packed import Ends
 from warrener.workflows.planning import Plan
 from warrener.workflows.templates.filters import Effort
@@ -332,6 +334,13 @@ class Tick:
     def recent_map(self, ref: TaskRef) -> MapRow | None:
         """Return a map as this tick left it, if this tick has changed it."""
         return self._new_maps.get(ref) or self._maps.get(ref)
+
+    def items_around(self, ref: TaskRef, position: int) -> tuple[int, list[Json]]:
+        """Return the stored part of a map's list that contains a position, and the position of its first item."""
+        new = [part for part in self.changes.new_items if (part.run, part.n) == ref and part.first <= position]
+        part = new[-1] if new else self.tx.maps.items(ref, position)
+        assert part is not None, "an item is made from its list"
+        return part.first, read_part(part.items)
 
     def ends_of(self, run: RunId, packed: Mapping[str, Any]) -> Ends:
         """Return the ends that a packed section asks for, as this tick left them. Raises TaskFailed(TEMPLATE)."""

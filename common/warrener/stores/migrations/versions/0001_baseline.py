@@ -860,6 +860,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("output", sa.Text),
         sa.Column("due_at", sa.BigInteger),
         sa.Column("is_void", sa.Boolean, nullable=False),
+        sa.Column("attempt", sa.BigInteger, nullable=False),
         sa.PrimaryKeyConstraint("key"),
     )
     _create_partial_index("results_due_at", "results", ["due_at"], '"due_at" IS NOT NULL')

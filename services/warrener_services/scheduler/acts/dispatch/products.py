@@ -74,7 +74,7 @@ def _hand_over(tick: Tick, row: TaskRow, packed: Mapping[str, Any], output: str)
         made = [{**maker, **product_of(one, context, budget, f"produces[{n}]")} for n, one in enumerate(products)]
         tick.memo(About.PRODUCED, row.project, compact(made))
     if "leads" in packed["passed"] and has_kept_key(tick, row, packed):
-        tick.memo(About.MADE, task_name(row.ref), output)
+        tick.memo(About.MADE, task_name(row.ref), compact({"output": output, "attempt": row.attempt}))
     checks = sorted((result, one["dataset"], name) for one in made for name, result in one["checks"].items())
     return [
         f"the check {name} {'blocks' if result == 'failed' else 'warns of'} {path}"

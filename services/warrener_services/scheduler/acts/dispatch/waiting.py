@@ -24,6 +24,7 @@ from warrener.values.json_text import Json, compact
 from warrener.workflows.data.filling import cache_key, conditions_of, waits_for
 from warrener.workflows.fields.policy import APPROVED, is_said, policy_of
 from warrener.workflows.packed import Ends, context_of, rendered
+from warrener.workflows.templates.filters import Budget
 from warrener_services.scheduler.tick.tick import Tick
 
 _TOKENS = 20
@@ -157,8 +158,39 @@ def _work_of(tick: Tick, row: TaskRow, packed: Mapping[str, Any]) -> tuple[dict[
     """Return the body of a cached task, and its key. Raises TaskFailed(TEMPLATE)."""
     ends, root = tick.ends_of(row.run, packed), runs_around(tick, row.run)[-1]
     body = rendered({**packed, "passed": {"tokens": [""]}}, ends, work=tick.effort())  # a token is no part of the work
-    inputs = packed["passed"].get("inputs")
-    return body, cache_key(packed["data"]["cache"], body, context_of(packed, ends), root, inputs)
+    callers = _callers(tick, row.run) if packed["data"]["cache"]["scope"] == "task" else []
+    budget = Budget(work=tick.effort())
+    return body, cache_key(packed, body, context_of(packed, ends), root, callers=callers, budget=budget)
+
+
+def _callers(tick: Tick, run: RunId) -> list[Json]:
+    """Identify the workflow tasks that a run works for, by values that are the same in every outer run."""
+    found: list[Json] = []
+    for inner in runs_around(tick, run):
+        if (ref := inner.works_for) is not None:
+            caller = tick.recent(ref) or tick.tx.tasks.load([ref])[ref]
+            found.append([caller.name.partition("[")[0], inner.workflow, _item_of(tick, caller)])
+    return found
+
+
+def _item_of(tick: Tick, row: TaskRow) -> Json:
+    """Return the value of a map item, or the iteration of a repeated task; None for any other task.
+
+    The position of an item would not do, because the next run may have another list.
+    """
+    packed = json.loads(row.section) if row.templated else {}
+    if "repeat" in packed:
+        return packed["item"]["iteration"]
+    if "item" in packed:
+        return next(iter(packed["item"].values()))
+    if row.parent is None:
+        return None
+    ref = TaskRef(row.run, row.parent)
+    position = row.n - (tick.recent_map(ref) or tick.tx.maps.load([ref])[ref]).first
+    if position < 0:
+        return task_name(row.ref)  # its list was replaced, so it shares with nothing
+    first, values = tick.items_around(ref, position)
+    return values[position - first]
 
 
 def has_kept_key(tick: Tick, row: TaskRow, packed: Mapping[str, Any]) -> bool:

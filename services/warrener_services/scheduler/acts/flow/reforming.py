@@ -12,14 +12,13 @@ from datetime import datetime
 from operator import attrgetter
 from typing import Any
 
-from warrener.ids import TaskRef
 from warrener.kinds import Kind
 from warrener.rules.ordering import aged_level
 from warrener.states import Move, State
 from warrener.store.tasks import TaskRow
 from warrener.values.json_text import Json, compact
 from warrener.workflows.fields.policy import is_said
-from warrener.workflows.items import Part, read_part
+from warrener.workflows.items import Part
 from warrener.workflows.mending.forms import list_of
 from warrener.workflows.packed import open_section
 from warrener_services.scheduler.acts.dispatch.loans import borrow
@@ -127,13 +126,5 @@ def _sections(
             continue
         place = row.n - one.first
         if place >= begins + len(values):
-            begins, values = _part_with(tick, its_map.ref, place)
+            begins, values = tick.items_around(its_map.ref, place)
         yield row, open_section(packed, values[place - begins])
-
-
-def _part_with(tick: Tick, ref: TaskRef, place: int) -> tuple[int, list[Json]]:
-    """Return the part of a map's list that has this place, and where it begins. The list may be of this very tick."""
-    new = [part for part in tick.changes.new_items if (part.run, part.n) == ref and part.first <= place]
-    part = new[-1] if new else tick.tx.maps.items(ref, place)
-    assert part is not None, "an item is made from its list"
-    return part.first, read_part(part.items)
