@@ -74,7 +74,9 @@ class Mill(Office):
 
     def crash(self) -> None:
         super().crash()
-        self.dispatcher = Dispatcher(self.store, lambda: self.now, self.terms.shards, self.terms.rng)
+        self.dispatcher = Dispatcher(
+            self.store, lambda: self.now, self.terms.shards, self.terms.rng, self.terms.cpu_clock
+        )
 
     def settle(self) -> None:
         for _ in range(500):

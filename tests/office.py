@@ -32,7 +32,15 @@ class Office(Rig):
     @property
     def gateway(self) -> Gateway:
         clock = SimpleNamespace(now=lambda: self.now)
-        return Gateway(self.store, None, clock, Random(next(self._numbers)), "gateway", shards=self.terms.shards)
+        return Gateway(
+            self.store,
+            None,
+            clock,
+            Random(next(self._numbers)),
+            "gateway",
+            shards=self.terms.shards,
+            cpu_clock=self.terms.cpu_clock,
+        )
 
     def deploy(self, schedule: Any, **top: Any) -> Deployed:
         asked = DeployAsked(workflow={"workflow": "w", "schedule": schedule, "tasks": {"a": call()}, **top}, by="me")

@@ -19,6 +19,7 @@ from sqlalchemy import Engine as SqlEngine
 from sqlalchemy.pool import StaticPool
 
 from warrener.broker import Delivery, Message
+from warrener.cpu import CpuClock, stopped_cpu_clock
 from warrener.errors import Cause
 from warrener.ids import AttemptRef, BootId, RunId, TaskRef, WorkerName
 from warrener.kinds import Kind
@@ -190,13 +191,13 @@ def jobber(name: str, *, slots: int = 1, boot: str = "b1") -> Hand:
 class Rig:
     """An engine and what goes in and comes out of it. `orders`, `events` and `routes` collect what was published."""
 
-    def __init__(self, *, seed: int = 1, shards: int = SHARDS) -> None:
+    def __init__(self, *, seed: int = 1, shards: int = SHARDS, cpu_clock: CpuClock = stopped_cpu_clock) -> None:
         rng = Random(seed)
         keys = Keys(
             SubmitKey(b"submit"), ClaimKey(b"claims"),
             OrderSigner(Ed25519PrivateKey.from_private_bytes(rng.randbytes(32))),
         )  # fmt: skip
-        self.terms = Terms(keys, shards, LEASE, ORDER_TIMEOUT, rng)
+        self.terms = Terms(keys, shards, LEASE, ORDER_TIMEOUT, rng, cpu_clock=cpu_clock)
         self.now = START
         self._database = migrated_engine(shards)
         finalize(self, self._database.dispose)  # however the test ends

@@ -16,6 +16,7 @@ from simulation.store import SimStore
 from simulation.trace import Trace
 from warrener.broker import Message, Queue
 from warrener.client.views.interventions import AddAsked, ChangeAsked
+from warrener.cpu import stopped_cpu_clock
 from warrener.errors import BrokerUnavailable, Conflict, InvalidMessage, InvalidWorkflow, StoreRefused, StoreUnavailable
 from warrener.ids import RunId, RunKey, new_token
 from warrener.messages.hints import Wake
@@ -48,7 +49,7 @@ class Client:
     ) -> None:  # fmt: skip
         self._broker, self._store, self._key, self._checks = broker, store, key, checks
         self._rng, self._trace, self._now, self._shards = rng, trace, clock.now, shards
-        self._gateway = Gateway(store, broker, clock, rng, "gateway", shards=shards)
+        self._gateway = Gateway(store, broker, clock, rng, "gateway", shards=shards, cpu_clock=stopped_cpu_clock)
         self._answered = asyncio.Condition()
         self.confirmed: set[str] = set()
         """Keys of submissions that the broker confirmed, and that nobody repeats."""

@@ -35,6 +35,7 @@ from simulation.store import BEGIN, Disk, SimStore
 from simulation.trace import Trace
 from simulation.work import InsidePerformer, JobPerformer, Ledger, Runners, SimSpool
 from warrener.broker import Message
+from warrener.cpu import stopped_cpu_clock
 from warrener.errors import BrokerUnavailable
 from warrener.files.site import Site
 from warrener.ids import WorkerName, new_boot_id, new_token
@@ -287,7 +288,7 @@ class World:
     async def _scheduler(self, program: Program, broker: SimBroker, store: SimStore, rng: Random) -> None:
         terms = Terms(
             _KEYS, self.shards, timedelta(seconds=self.lease_s), timedelta(seconds=self.order_timeout_s), rng,
-            name=program.name,
+            name=program.name, cpu_clock=stopped_cpu_clock,
         )  # fmt: skip
         await SchedulerService(store, broker, program.clock, terms).run()
 

@@ -9,6 +9,7 @@ from random import Random
 
 import structlog
 
+from warrener.cpu import CpuClock, stopped_cpu_clock
 from warrener.dispatch.circuits import close_circuit, count_fault
 from warrener.dispatch.conditions.findings import Lookout, WaitFinding, WantedLook
 from warrener.dispatch.conditions.sensors import LOOK
@@ -21,6 +22,7 @@ from warrener.dispatch.upkeep import drop_old_entries, drop_old_results
 from warrener.dispatch.wait_rows import ChangedWaits
 from warrener.dispatch.waits import end_wait, look_at_waits
 from warrener.errors import Unavailable, in_short
+from warrener.ids import RunId
 from warrener.messages.looks import Sighting
 from warrener.rules.alerts import Alert, AlertKind
 from warrener.store import Store, Transaction
@@ -30,6 +32,7 @@ log = structlog.get_logger(__name__)
 
 _AT_ONCE = {"memos": 500, "waits": 300, "consumers": 1, "datasets": 100, "results": 200, "entries": 100}
 _ASIDE = _SEEN_FOR = timedelta(minutes=1)
+_BUSY_FOR, _MAX_BUSY_RUNS = timedelta(seconds=5), 200
 _GATHER = timedelta(seconds=0.5)
 _UPKEEP = {"datasets": tell_stale, "results": drop_old_results, "entries": drop_old_entries}
 
@@ -37,13 +40,19 @@ _UPKEEP = {"datasets": tell_stale, "results": drop_old_results, "entries": drop_
 class Dispatcher:
     """Takes turns at the journal. Several may run at a time; one is enough."""
 
-    def __init__(self, store: Store, now: Callable[[], datetime], shards: int, rng: Random) -> None:
+    def __init__(
+        self, store: Store, now: Callable[[], datetime], shards: int, rng: Random,
+        cpu_clock: CpuClock = stopped_cpu_clock,
+    ) -> None:  # fmt: skip
+        self._cpu_clock = cpu_clock
         self._store, self._now, self._making = store, now, RunMaking(shards, rng)
         self.lookout = Lookout()
         self.shards: set[int] = set()
         """The shards whose owners should be woken."""
         self._limits, self._is_behind = dict(_AT_ONCE), False
         self._aside: dict[str, datetime] = {}
+        self._busy_runs: dict[RunId, datetime] = {}
+        """The runs whose waits have recently filled a turn, with the time until which other runs go first."""
 
     async def step(self) -> datetime | None:
         """Take one turn at each table with work; return when the next step is due. Raises StoreUnavailable."""
@@ -82,7 +91,7 @@ class Dispatcher:
 
     async def _turn(self, work: Callable[[Journal], None]) -> None:
         def within(tx: Transaction) -> set[int]:
-            with turn_at(tx, self._now()) as journal:
+            with turn_at(tx, self._now(), self._cpu_clock) as journal:
                 work(journal)
             return journal.shards
 
@@ -94,15 +103,24 @@ class Dispatcher:
             case "memos":
                 memos, are_all = rows.first_memos(limit)
                 self._is_behind = True
-                MemoReading(journal, memos).heed()
-                self._is_behind = not are_all
+                self._is_behind = not (MemoReading(journal, memos).heed() and are_all)
             case "waits":
-                look_at_waits(journal, rows.waits.due(journal.now, limit), self.lookout)
+                self._look_at_waits(journal, limit)
             case "consumers":
                 for row in rows.consumers.due(journal.now, limit):
                     Consumption(journal, row, self._making).go_on()
             case _:
                 _UPKEEP[table](journal, limit)
+
+    def _look_at_waits(self, journal: Journal, limit: int) -> None:
+        """Check the waits that are due. Those of runs that have recently filled a turn come last."""
+        busy = self._busy_runs = {run: until for run, until in self._busy_runs.items() if journal.now < until}
+        due = journal.rows.waits.due(journal.now, limit)
+        if busy and limit > 1:  # with a limit of 1, `_narrow` is looking for the first row
+            others = journal.rows.waits.due(journal.now, limit, ("root", [*busy][-_MAX_BUSY_RUNS:]))
+            due = [*{wait.name: wait for wait in (*others, *due)}.values()]
+        for run in look_at_waits(journal, due, self.lookout, last=busy):
+            busy[run] = journal.now + _BUSY_FOR
 
     async def _narrow(self, table: str, error: Exception) -> None:
         """Take fewer rows after a turn that has raised, until one is to blame."""

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import datetime, timedelta
 
+from warrener.cpu import CpuClock, CpuLimit, stopped_cpu_clock
 from warrener.rules.alerts import Alert
 from warrener.store import Changes, Transaction
 from warrener.store.dispatch import EntryRow, TallyRow
@@ -16,12 +17,14 @@ from warrener.workflows.templates.filters import Effort
 AN_EXPRESSION = 2_000_000
 """The budget of the expressions over one event, in characters that are looked through."""
 _MOST_WORK = 200_000_000
+SHARE_S = 0.1
+"""The measured CPU time after which a turn ends: the backstop for what the estimates miss."""
 
 
 class Journal:
     """The journal under its lock. Entries and `changes` are written at the end of the turn."""
 
-    def __init__(self, tx: Transaction, now: datetime) -> None:
+    def __init__(self, tx: Transaction, now: datetime, cpu_clock: CpuClock = stopped_cpu_clock) -> None:
         self.tx, self.rows, self.now = tx, tx.dispatch, now
         self.offset = self.rows.lock()
         self.changes = Changes()
@@ -31,19 +34,25 @@ class Journal:
         """The shards whose owners have something to do after the commit."""
         self.tallies: dict[str, Counter[str]] = defaultdict(Counter)
         self.work = 0
+        self.cpu_clock, self._started_s = cpu_clock, cpu_clock()
         self._entries: list[EntryRow] = []
 
     @property
     def is_long(self) -> bool:
-        """Whether the rest has to wait for another turn, after some tenths of a second."""
-        return self.work >= _MOST_WORK
+        """Whether the rest has to wait for another turn, by the estimated cost or by the measured CPU time."""
+        return self.work >= _MOST_WORK or self.cpu_clock() - self._started_s >= SHARE_S
+
+    def restart(self, work: int) -> None:
+        """Start a new share of CPU time, and set the estimated cost back to `work`."""
+        self.work, self._started_s = work, self.cpu_clock()
 
     @contextmanager
     def effort(self) -> Iterator[Effort]:
         """Lend the budget for some expressions; their cost counts in this turn."""
         work = Effort(AN_EXPRESSION)
         try:
-            yield work
+            with CpuLimit(self.cpu_clock):
+                yield work
         finally:
             self.work += work.done
 
@@ -73,8 +82,8 @@ class Journal:
 
 
 @contextmanager
-def turn_at(tx: Transaction, now: datetime) -> Iterator[Journal]:
+def turn_at(tx: Transaction, now: datetime, cpu_clock: CpuClock = stopped_cpu_clock) -> Iterator[Journal]:
     """Lend the journal; the lock is held until the transaction ends."""
-    journal = Journal(tx, now)
+    journal = Journal(tx, now, cpu_clock)
     yield journal
     journal.close()

@@ -34,11 +34,15 @@ class MemoReading:
         self._promises: dict[str, list[InterestRow]] = {}
         self._products: dict[str, list[Announcement]] = defaultdict(list)
 
-    def heed(self) -> None:
-        """Heed the memos, and remove them."""
+    def heed(self) -> bool:
+        """Handle and remove as many memos as fit into the turn; return whether those were all."""
         journal, rows = self._journal, self._journal.rows
+        handled: list[Memo] = []
         for memo in self._memos:
             self._heed(memo)
+            handled.append(memo)
+            if journal.is_long:
+                break
         self._announce()
         old, new = (
             {*rows.interests.among("wait", self._promises)},
@@ -48,7 +52,8 @@ class MemoReading:
         rows.interests.put(*sorted(new - old), keep=True)
         journal.news.update((one.topic.removeprefix(PROMISED), one.key) for one in old ^ new)
         self._waits.save()
-        rows.memos.drop(memo.id for memo in self._memos)
+        rows.memos.drop(memo.id for memo in handled)
+        return len(handled) == len(self._memos)
 
     def _heed(self, memo: Memo) -> None:
         journal, subject = self._journal, memo.subject

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Container, Mapping, Sequence
 
 from warrener.dispatch.conditions.answers import look_at_answer
 from warrener.dispatch.conditions.events import look_at_events
@@ -15,7 +16,7 @@ from warrener.dispatch.conditions.windows import look_at_window
 from warrener.dispatch.journal import Journal
 from warrener.dispatch.wait_rows import ChangedWaits
 from warrener.errors import TaskFailed
-from warrener.ids import shard_of
+from warrener.ids import RunId, shard_of
 from warrener.rules.alerts import Alert, AlertKind, one_line
 from warrener.rules.retries import duration_text
 from warrener.store.dispatch import LOAN, ReadRow, WaitRow, WakeReason, Wakeup
@@ -36,10 +37,24 @@ _TOO_WIDE = (
 )
 
 
-def look_at_waits(journal: Journal, due: Sequence[WaitRow], lookout: Lookout) -> None:
-    """Look at waits, the oldest first, and wake the tasks of those that are over."""
+def look_at_waits(
+    journal: Journal, due: Sequence[WaitRow], lookout: Lookout, last: Container[RunId] = ()
+) -> list[RunId]:
+    """Look at waits, the oldest first, and wake the tasks of those that are over.
+
+    Args:
+        journal: The current turn.
+        due: The waits to check.
+        lookout: The sensor results.
+        last: The top-level runs whose waits come after all others.
+
+    Returns:
+        The top-level run that used the most CPU time, if the turn ended early; otherwise nothing.
+    """
+    used_s = defaultdict[RunId, float](float)
     inquiry, waits, reads = Inquiry(journal, lookout), ChangedWaits(journal, due), set[ReadRow]()
-    for wait in sorted(due, key=lambda one: (one.due_at, one.at, one.run, one.n)):
+    for wait in sorted(due, key=lambda one: (one.root in last, one.due_at, one.at, one.run, one.n)):
+        started_s = journal.cpu_clock()
         conditions = json.loads(wait.conditions)
         findings = _findings(inquiry, wait, conditions)
         wrong = next((one for one in findings if one.reason not in (None, *_WELL)), None)
@@ -56,10 +71,12 @@ def look_at_waits(journal: Journal, due: Sequence[WaitRow], lookout: Lookout) ->
         else:
             waits.now[wait.name] = _going_on(journal, wait, conditions, findings)
         journal.work += _A_WAIT + _A_CHARACTER * (len(wait.conditions) + len(waits.now[wait.name].progress))
+        used_s[wait.root] += journal.cpu_clock() - started_s
         if journal.is_long:
             break
     journal.rows.reads.put(*sorted(reads), keep=True)
     waits.save()
+    return [max(used_s, key=used_s.__getitem__)] if journal.is_long and any(used_s.values()) else []
 
 
 def end_wait(journal: Journal, waits: ChangedWaits, wait: WaitRow, finding: WaitFinding) -> None:

@@ -69,6 +69,7 @@ class AlertKind(StrEnum):
     SITE_TORN = "site-torn"  # hosts that name one site do not share its folder; over: they do
     MESSAGE_PARKED = "message-parked"  # a message was parked; over: it was replayed or dropped
     ROW_ASIDE = "row-aside"  # a scheduler cannot work with a row, or a large run; over: never by itself
+    CPU_LIMIT = "cpu-limit"  # one step of a workflow used too much of a scheduler's CPU time; over: never by itself
     BACKLOG = "backlog"  # more waits than should; over: half of that or less
     WORKERS_TROUBLE = "workers-trouble"  # workers cannot be started or stopped as wanted; over: they can
     BROKER_TROUBLE = "broker-trouble"  # over: it is back
@@ -120,6 +121,7 @@ RULES: Mapping[str, Rule] = MappingProxyType(
         AlertKind.SITE_TORN: Rule(_E, "site is several folders", "sites are several folders", "one folder again"),
         AlertKind.MESSAGE_PARKED: Rule(_W, "message parked", "messages parked", "taken care of"),
         AlertKind.ROW_ASIDE: Rule(_E, "row left aside", "rows left aside", "over"),
+        AlertKind.CPU_LIMIT: Rule(_W, "workflow over the CPU limit", "workflows over the CPU limit", "over"),
         AlertKind.BACKLOG: Rule(_W, "backlog", "backlogs", "worked off"),
         AlertKind.WORKERS_TROUBLE: Rule(_E, "trouble with workers", "troubles with workers", "over"),
         AlertKind.BROKER_TROUBLE: Rule(_C, "trouble with the broker", "troubles with the broker", "over"),

@@ -306,8 +306,10 @@ class Keyed(Protocol[R]):
         """Return rows with these values in the order of their keys, behind a value of the key's last column."""
         ...
 
-    def due(self, by: datetime, limit: int, /, **equal: Any) -> list[R]:
-        """Return the rows whose `due_at` has come, the earliest first."""
+    def due(
+        self, by: datetime, limit: int, exclude: tuple[str, Sequence[Any]] | None = None, /, **equal: Any
+    ) -> list[R]:
+        """Return the rows whose `due_at` has come, the earliest first. `exclude`: a column and values to skip."""
         ...
 
     def count(self, most: int, /, *, after: Any = None, **equal: Any) -> int: ...

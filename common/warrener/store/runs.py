@@ -133,6 +133,13 @@ def marks_of(run: RunId, tags: Iterable[str], note: str) -> list[Mark]:
     return noted + [Mark(run, n, tag) for n, tag in enumerate(dict.fromkeys(tags), start=1)]
 
 
+class Exclusion(NamedTuple):
+    """Owners and workflow names whose rows a query leaves out."""
+
+    owners: Sequence[str] = ()
+    workflows: Sequence[str] = ()
+
+
 @dataclass(frozen=True, slots=True)
 class RunFilter:
     """The runs to list: newest first, before the run `before`.
@@ -168,7 +175,9 @@ class Runs(Protocol):
         """Return the runs of these keys."""
         ...
 
-    def accepted(self, shards: Collection[int], limit: int) -> Sequence[tuple[RunRow, str | None]]:
+    def accepted(
+        self, shards: Collection[int], limit: int, exclude: Exclusion | None = None
+    ) -> Sequence[tuple[RunRow, str | None]]:
         """Return runs that are not expanded yet, oldest first, each with its definition, unless that is long.
 
         Returns fewer runs if their definitions are long together.

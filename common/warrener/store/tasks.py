@@ -12,6 +12,7 @@ from warrener.lanes import Lane, lane_in, limits_in, line_of, profile_in, site_i
 from warrener.rules.retries import Failure, names_of
 from warrener.runs import COUNTS_AS_FAILED
 from warrener.states import Move, State
+from warrener.store.runs import Exclusion
 
 Need = tuple[RunId, int, int, str | None]
 """A run, the number of a task in it, that of one that needs this task, and the condition of the edge."""
@@ -307,7 +308,9 @@ class Tasks(Protocol):
         """
         ...
 
-    def due(self, shards: Collection[int], now: datetime, limit: int) -> Sequence[TaskRow]:
+    def due(
+        self, shards: Collection[int], now: datetime, limit: int, exclude: Exclusion | None = None
+    ) -> Sequence[TaskRow]:
         """Return tasks whose `due_at` has come, earliest first."""
         ...
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Self, TypeVar
@@ -55,7 +56,7 @@ from warrener.workflows.planning import (
 )
 from warrener.workflows.recent import Recent
 from warrener.workflows.run_limits import concurrency_key, with_limits
-from warrener.workflows.templates.filters import Effort
+from warrener.workflows.templates.filters import Effort, TemplateProblem, check_cpu_limit
 from warrener.workflows.templates.templates import (
     RUN_FIELDS,
     References,
@@ -75,6 +76,15 @@ MOST_WITHIN = 1_000_000
 """The most tasks of a run and of all runs within it, as far as its definition tells their number."""
 _KEPT_TEXT = 4 * 1024 * 1024
 """Of all of them together, in characters; parsed, they take ten to twenty times as much."""
+
+
+@contextmanager
+def _as_invalid_workflow() -> Iterator[None]:
+    """Report an exceeded CPU limit, which can interrupt any part of the parser, as a problem of the workflow."""
+    try:
+        yield
+    except TemplateProblem as problem:
+        raise InvalidWorkflow([f"workflow: {problem}"]) from problem
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -130,7 +140,7 @@ class Definition:
             raise InvalidWorkflow([f"{place(('workflows',))}: {says}"])
         if place is dotted and len(text) <= _CACHED_TEXT:
             return _parse_again(text)
-        return cls._parse(json.loads(text), place)
+        return cls._parse(json.loads(text), place, Effort())
 
     @classmethod
     def read(cls, text: str) -> Definition:
@@ -141,32 +151,39 @@ class Definition:
     def accepted(cls, text: str) -> Definition:
         """Read a definition of the store, which may have words that earlier releases took and this one refuses."""
         return (
-            _read_accepted(text) if len(text) <= _CACHED_TEXT else cls._parse(json.loads(text), dotted, accepted=True)
+            _read_accepted(text)
+            if len(text) <= _CACHED_TEXT
+            else cls._parse(json.loads(text), dotted, Effort(), accepted=True)
         )
 
     @classmethod
+    @_as_invalid_workflow()
     def _parse(
         cls,
         definition: dict[str, Any],
         place: Callable[[Path], str],
+        work: Effort,
         known: Mapping[str, Definition] | None = None,
         *,
         accepted: bool = False,
     ) -> Self:
-        """Check a definition, and keep it; `known`: the workflows within it, if they were checked before."""
+        """Check a definition, and keep it; `known`: the workflows within it, if they were checked before.
+
+        `work` is one budget for the constant templates of the definition and of all its sub-workflows.
+        """
         problems: list[Problem] = [] if accepted else list(outdated(definition))
         inner, told = definition.get("workflows") or {}, list[str]()
         children: Mapping[str, Definition]
         if known is None:
             children, told = _children(
-                with_code(inner, definition.get("code"), problems), problems, place, accepted=accepted
+                with_code(inner, definition.get("code"), problems), problems, place, work, accepted=accepted
             )
         else:
             children = {name: known[name] for name in inner if name in known}
         workflow = fields.read(definition, problems)
         tasks = _parse_tasks(workflow, problems, children, inner if isinstance(inner, dict) else ()) if workflow else ()
         if not accepted:
-            try_fixed(tasks, problems)
+            try_fixed(tasks, work, problems)
             _check_starts(definition, None if told else workflow, problems, is_inner=known is not None)
         problems.extend(_inner_concurrency(children))
         whole = _whole(tasks, children)
@@ -199,7 +216,10 @@ class Definition:
         filled = fill_params(self.params, params)
         known: dict[str, dict[str, Json]] = {"params": filled, "run": self._run_fields(run)}
         work = work or Effort()
-        tasks, size = plan_tasks(self._tasks, known, run.priority, work)
+        try:
+            tasks, size = plan_tasks(self._tasks, known, run.priority, work)
+        except TemplateProblem as problem:  # the CPU limit can interrupt any template
+            raise InvalidWorkflow([f"workflow: {problem}"]) from problem
         if any(use.name.endswith("*") for use in self.limits):
             tasks = with_limits(tasks, known, work)
         return Plan(self.name, self.version, self.digest, filled, tasks, size, run, self.classes)
@@ -212,9 +232,10 @@ class Definition:
 
     def problems_of_every_run(self) -> list[Problem]:
         """Return the problems that `plan` would find in conditions and lists, whatever the parameters of the run."""
-        problems = try_fixed_courses(self._tasks)
+        work = Effort()
+        problems = try_fixed_courses(self._tasks, work)
         for name, child in self.children.items():
-            within = try_fixed_courses(child._tasks)  # noqa: SLF001
+            within = try_fixed_courses(child._tasks, work)  # noqa: SLF001
             problems += [replace(problem, path=("workflows", name, *problem.path)) for problem in within]
         return problems
 
@@ -223,11 +244,11 @@ class Definition:
         return dict(zip(RUN_FIELDS, (run.id, moment, run.owner, self.name), strict=True))
 
 
-_parse_again = Recent(lambda text: Definition._parse(json.loads(text), dotted), characters=_KEPT_TEXT)  # noqa: SLF001
+_parse_again = Recent(lambda text: Definition._parse(json.loads(text), dotted, Effort()), characters=_KEPT_TEXT)  # noqa: SLF001
 _read_again = Recent(lambda text: Definition.parse(json.loads(text)), characters=_KEPT_TEXT)
 
 _read_accepted = Recent(
-    lambda text: Definition._parse(json.loads(text), dotted, accepted=True),  # noqa: SLF001
+    lambda text: Definition._parse(json.loads(text), dotted, Effort(), accepted=True),  # noqa: SLF001
     characters=_KEPT_TEXT,
 )
 
@@ -289,7 +310,7 @@ def _ordered_cases(tasks: Mapping[str, Any]) -> dict[str, list[str]]:
 
 
 def _children(
-    bodies: Json, problems: list[Problem], place: Callable[[Path], str], *, accepted: bool
+    bodies: Json, problems: list[Problem], place: Callable[[Path], str], work: Effort, *, accepted: bool
 ) -> tuple[dict[str, Definition], list[str]]:
     """Parse the workflows within a definition; return them, and the sentences of their problems."""
     if not isinstance(bodies, dict):
@@ -300,7 +321,7 @@ def _children(
     for name in in_turn(bodies, calls, problems):
         inner = partial(lambda name, path: place(("workflows", name, *path)), name)
         try:  # they share their parts: a hundred copies would take a gigabyte
-            found[name] = Definition._parse(composed(name, bodies, calls), inner, found, accepted=accepted)  # noqa: SLF001
+            found[name] = Definition._parse(composed(name, bodies, calls), inner, work, found, accepted=accepted)  # noqa: SLF001
         except InvalidWorkflow as error:
             told.extend(problem for problem in error.problems if problem not in told)
     return found, told
@@ -361,6 +382,7 @@ def _by_section(tasks: Sequence[WrittenTask], make: Callable[[int], T], problems
     made: dict[int, T] = {}
     found: list[T] = []
     for n, task in enumerate(tasks):
+        check_cpu_limit()
         section, before = id(task.section), len(problems)
         one = made[section] if section in made else make(n)
         if len(problems) == before:

@@ -167,26 +167,29 @@ def plan_tasks(
         if size > MAX_PLAN_BYTES:
             says = f"the sections of this run have more than {MAX_PLAN_BYTES:,} bytes: pass large data in files"
             problems.append(Problem(("tasks",), says))
-        if len(problems) > ENOUGH or size > MAX_PLAN_BYTES:
+        if len(problems) > ENOUGH or size > MAX_PLAN_BYTES or (problems and work.is_spent):
             break
     if problems:
         raise InvalidWorkflow(sentences(problems))
     return tuple(tasks), size
 
 
-def try_fixed(parsed: Sequence[ParsedTask], problems: list[Problem]) -> None:
-    """Find the problems of templates that give the same in every run."""
+def try_fixed(parsed: Sequence[ParsedTask], work: Effort, problems: list[Problem]) -> None:
+    """Find the problems of templates that give the same in every run; `work` is the budget of the whole definition."""
     for task in parsed:
         asks = task.asks
+        if work.is_spent:
+            return
         if not (task.body or task.when or task.each or asks.params or asks.run or asks.later):
-            _try_section(task, {"attempt": 1, **FIRST}, Effort(), problems)
+            _try_section(task, {"attempt": 1, **FIRST}, work, problems)
 
 
-def try_fixed_courses(parsed: Sequence[ParsedTask]) -> list[Problem]:
+def try_fixed_courses(parsed: Sequence[ParsedTask], work: Effort) -> list[Problem]:
     """Find the problems of conditions and lists that are the same in every run; it costs as much as a plan."""
     problems: list[Problem] = []
-    work = Effort()
     for task in parsed:
+        if work.is_spent:
+            break
         asks = task.asks if task.each is None else task.asks | task.each.asks
         if (task.when or task.each) and not (asks.params or asks.run) and len(problems) <= ENOUGH:
             _plan_task(task, {"params": {}, "run": {}}, None, work, problems)

@@ -6,10 +6,12 @@ import asyncio
 import pickle
 import sys
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import datetime
+from functools import partial
 
 from warrener.client.views.runs import Submitted
+from warrener.cpu import CpuClock, CpuLimit
 from warrener.dispatch.door import unmeetable
 from warrener.errors import Conflict, InvalidWorkflow, Overloaded
 from warrener.lanes import lane_in
@@ -31,6 +33,8 @@ _SHORT_BYTES = 4 * 1024
 _LONG_BYTES = 1024 * 1024
 """The longest submission that a thread checks. A longer one, or one with slow templates, would hold up the loop for
 seconds."""
+_ON_THE_LOOP_S = 0.05
+"""The CPU time after which the check of a short submission leaves the event loop."""
 _QUOTA_AGAIN_S = 5.0
 _CHECK_APART = "from warrener_services.gateway.submissions.checking import main; main()"
 
@@ -125,17 +129,29 @@ def _let_in(tx: Transaction, gateway: Gateway, found: Checked, misfits: Sequence
 async def checked(gateway: Gateway, caller: Caller, body: bytes) -> Checked:
     """Check a submission where it holds nobody up; raises InvalidWorkflow with every problem, and Unreadable."""
     now, shards, files = gateway.clock.now(), gateway.known_shards(), await gateway.files()
+    run_check, found = partial(check, body, now, shards, caller.project, files), None
     if len(body) <= _SHORT_BYTES and b"&" not in body:  # with anchors, a short text of YAML may have a long meaning
-        return check(body, now, shards, caller.project, files)
-    within = await asyncio.to_thread(_check_within, body, now, shards, caller.project, files)
-    return within or await _check_apart(body, now, shards, caller.project, files)
+        found = _within_limit(run_check, CpuLimit(gateway.cpu_clock, _ON_THE_LOOP_S))
+    found = found or await asyncio.to_thread(_check_in_thread, body, run_check, gateway.cpu_clock)
+    return found or await _check_apart(body, now, shards, caller.project, files)
 
 
-def _check_within(body: bytes, now: datetime, shards: int, project: str, files: AdminFiles) -> Checked | None:
-    """Check a submission in a thread; None for one that would keep it for long."""
+def _check_in_thread(body: bytes, run_check: Callable[[], Checked], cpu_clock: CpuClock) -> Checked | None:
+    """Check a submission; return None if it would keep the thread, and so the interpreter lock, for long."""
     if len(body) > _LONG_BYTES or reading_s(body.decode(errors="replace")) > READ_AT_ONCE_S:
         return None
-    return check(body, now, shards, project, files)
+    return _within_limit(run_check, CpuLimit(cpu_clock))
+
+
+def _within_limit(run_check: Callable[[], Checked], limit: CpuLimit) -> Checked | None:
+    """Check a submission; return None if the CPU limit has interrupted the check."""
+    try:
+        with limit:
+            found = run_check()
+    except InvalidWorkflow:
+        if not limit.exceeded:
+            raise
+    return None if limit.exceeded else found
 
 
 async def _check_apart(body: bytes, now: datetime, shards: int, project: str, files: AdminFiles) -> Checked:

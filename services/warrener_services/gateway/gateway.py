@@ -13,6 +13,7 @@ import structlog
 
 from warrener.broker import Broker, Message
 from warrener.clock import SharedClock
+from warrener.cpu import CpuClock, thread_cpu_s
 from warrener.dispatch.journal import Journal, turn_at
 from warrener.errors import BrokerUnavailable, StoreUnavailable, Unavailable
 from warrener.ids import new_token
@@ -83,6 +84,7 @@ class Gateway:
     secrets: Path = Path("/nonexistent")
     hosts: Sequence[str] = ()
     """The folder of secrets, and the hosts with private addresses that webhooks may have."""
+    cpu_clock: CpuClock = thread_cpu_s
     flows: Flows = field(default_factory=Flows)
     _turns: asyncio.Lock = field(default_factory=asyncio.Lock)
     _dispatch: bool = False

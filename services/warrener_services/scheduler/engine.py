@@ -44,7 +44,7 @@ from .acts.placing.demand import tell
 from .acts.placing.lost_sites import leave_lost_sites
 from .acts.placing.release import release
 from .acts.portions import declare
-from .acts.reports import dismiss, on_reports
+from .acts.reports import apply_postponed_reports, dismiss, on_reports
 from .acts.store_news import is_time, lift, look_around, refill, try_again
 from .acts.submissions import on_submit
 from .acts.time.looks import keep_time, stir_schedules
@@ -123,6 +123,7 @@ class Engine:
             ignored=old.ignored,
             scheduling=old.scheduling,
             unmatched=old.unmatched,
+            cpu_usage=old.cpu_usage,
             look_at=now,
             sites=tx.runs.sites(epochs),
             paused=set(tx.runs.paused(epochs)),
@@ -193,6 +194,8 @@ class Engine:
             lift(tick)
             try_again(tick)
         refill(tick)
+        if look and self.book.postponed_reports:
+            apply_postponed_reports(tick)
         put_off = self._handle_all(tick, deliveries)
         if self.book.early or self.book.fleet.doubles:
             settle_early(tick)
@@ -201,7 +204,9 @@ class Engine:
             write_part(tick)  # what it completes is no intent any more at the next look
             recall(tick)
             heed_wakeups(tick)
+        tick.cpu.next_phase()
         _settle(tick)
+        tick.cpu.next_phase()
         if look and keep_time(tick):
             _settle(tick)
         admit_next(tick)
@@ -209,11 +214,13 @@ class Engine:
         self.book.learn(now)
         self.book.tidy(now)
         leave_lost_sites(tick)
+        tick.cpu.next_phase()
         release(tick)
         tell(tick)
         stir_schedules(tick)
         self._leave_out(tx, now)
         has_memos = tell_dispatcher(tick)
+        self.book.look_by(tick.cpu.retry_at)
         changes = tick.close(sent)
         posted = [message for _, message in tick.out.posted]
         halfway = [*tick.runs.halfway, "scheduler.wished"] if changes.wanted else tick.runs.halfway
@@ -267,18 +274,25 @@ class Engine:
         )
         put_off: list[Delivery] = []
         for delivery, body in fresh:
-            if isinstance(body, Submit) and tick.planning >= MOST_PLANNING:
+            if not isinstance(body, Submit):
+                self._handle(tick, body)
+            elif tick.planning >= MOST_PLANNING or not self._submit(tick, delivery, body):
                 put_off.append(delivery)
-            else:
-                self._handle(tick, delivery, body)
         return put_off
 
-    def _handle(self, tick: Tick, delivery: Delivery, body: Body) -> None:
+    def _submit(self, tick: Tick, delivery: Delivery, body: Submit) -> bool:
+        """Handle a submission, or as many of its runs as the CPU budget allows; return whether it is complete."""
+        partial = self.book.partial_submissions
+        accepted = on_submit(tick, body, partial.pop(delivery.body, ()) if partial else ())
+        if len(accepted) < len(body.runs):
+            partial[delivery.body] = accepted
+            return False
+        if delivery.reply_to:
+            tick.out.accepted(delivery.reply_to, delivery.correlation_id, accepted)
+        return True
+
+    def _handle(self, tick: Tick, body: Body) -> None:
         match body:
-            case Submit():
-                accepted = on_submit(tick, body)
-                if delivery.reply_to:
-                    tick.out.accepted(delivery.reply_to, delivery.correlation_id, accepted)
             case CancelRuns():
                 intents.cancel_runs(tick, body)
             case Wake() if not self.book.epochs.keys().isdisjoint(body.shards):

@@ -16,4 +16,4 @@ from warrener_services.gateway.gateway import Gateway
 def gateway(rig: Rig) -> Gateway:
     clock: Any = SimpleNamespace(now=lambda: rig.now)
     no_broker: Any = None
-    return Gateway(rig.store, no_broker, clock, Random(7), "gateway", shards=SHARDS)
+    return Gateway(rig.store, no_broker, clock, Random(7), "gateway", shards=SHARDS, cpu_clock=rig.terms.cpu_clock)

@@ -114,7 +114,8 @@ class Consumption:
             journal.work += _AN_ENTRY + _A_CHARACTER * (len(entry.body) + len(self._row.rule))
             if may_stop and journal.is_long:
                 break
-        journal.work = before if may_stop else journal.work
+        if may_stop:
+            journal.restart(before)
         announced = [one for one in found.values() if one is not None and one.version is not None]
         versions = journal.rows.versions.get(one.version for one in announced)
         for one in announced:

@@ -31,7 +31,7 @@ from sqlalchemy.dialects import postgresql, sqlite
 
 from warrener.ids import RunId, RunKey, TaskRef
 from warrener.runs import RunState, ending, move_run
-from warrener.store.runs import Mark, PackRow, RunFilter, RunRow
+from warrener.store.runs import Exclusion, Mark, PackRow, RunFilter, RunRow
 from warrener.stores.queries.intents import is_wanted
 from warrener.stores.queries.search import MOST_RUNS, MOST_TASKS, candidates, conditions_of
 from warrener.stores.queries.shards import among, owned
@@ -90,8 +90,11 @@ class SqlRuns:
         rows = [_run(row) for row in self._connection.execute(query, given.bind(names))]
         return {run.name: run for run in rows}
 
-    def accepted(self, shards: Collection[int], limit: int) -> Sequence[tuple[RunRow, str | None]]:
-        rows = self._connection.execute(_accepted(self._connection.dialect.name, owned(shards)), {"limit": limit})
+    def accepted(
+        self, shards: Collection[int], limit: int, exclude: Exclusion | None = None
+    ) -> Sequence[tuple[RunRow, str | None]]:
+        query = _accepted(self._connection.dialect.name, owned(shards), excludes=exclude is not None)
+        rows = self._connection.execute(query, {"limit": limit, **({} if exclude is None else exclude._asdict())})
         return [(_run(row), row.definition) for row in rows]
 
     def timed(self, shards: Collection[int], by: datetime, limit: int) -> Sequence[tuple[datetime, RunId]]:
@@ -231,11 +234,15 @@ def _length(dialect: str) -> ColumnElement[int]:
 
 
 @lru_cache
-def _accepted(dialect: str, shards: tuple[int, ...]) -> Select[Any]:
+def _accepted(dialect: str, shards: tuple[int, ...], *, excludes: bool = False) -> Select[Any]:
     """Select accepted runs with their definitions, as long as these are short enough; runs at every look."""
+    wanted = (
+        runs.c.owner.not_in(bindparam("owners", expanding=True)),
+        runs.c.workflow.not_in(bindparam("workflows", expanding=True)),
+    )
     found = (
         select(*_COLUMNS)
-        .where(IS_ACCEPTED, among(runs.c.shard, shards))
+        .where(IS_ACCEPTED, among(runs.c.shard, shards), *(wanted if excludes else ()))
         .order_by(runs.c.id)  # as the index `runs_accepted`
         .limit(bindparam("limit", type_=Integer()))
         .subquery()

@@ -30,6 +30,7 @@ from warrener.ids import RunId, TaskRef, WorkerName
 from warrener.lanes import Lane
 from warrener.rules.ordering import Turn
 from warrener.states import FINAL, State
+from warrener.store.runs import Exclusion
 from warrener.store.tasks import HEAVY, AttemptRow, Count, LastChange, TaskFilter, TaskRow, UsageRow
 from warrener.stores.queries import line
 from warrener.stores.queries.maps import IS_REPLACED
@@ -263,8 +264,13 @@ class SqlTasks:
         given = {"before": line.lifted_before(now), "limit": limit}
         return set(self._connection.scalars(statement, given))
 
-    def due(self, shards: Collection[int], now: datetime, limit: int) -> Sequence[TaskRow]:
-        return self._read(self._connection.execute(_due(owned(shards)), {"now": now, "limit": limit}))
+    def due(
+        self, shards: Collection[int], now: datetime, limit: int, exclude: Exclusion | None = None
+    ) -> Sequence[TaskRow]:
+        query = _due(owned(shards))
+        if exclude is not None:
+            query = query.where(tasks.c.owner.not_in(exclude.owners), tasks.c.workflow.not_in(exclude.workflows))
+        return self._read(self._connection.execute(query, {"now": now, "limit": limit}))
 
     def set_back(self, shards: Collection[int], ahead: timedelta, now: datetime) -> int:
         given = {"shards": sorted(shards), "now": to_microseconds(now), "ahead": ahead // ahead.resolution}

@@ -24,6 +24,7 @@ from warrener.workflows.fields.params import read_params
 from warrener.workflows.fields.policy import Policy
 from warrener.workflows.fields.task_fields import Defaults, TaskFields, WrittenTask
 from warrener.workflows.fields.task_sections import SectionReader
+from warrener.workflows.templates.filters import check_cpu_limit
 from warrener.workflows.templates.grammar import OPEN
 
 _TASK_NAME = NameRule(
@@ -67,6 +68,7 @@ class TaskReader:
 
     def read(self, name: str) -> WrittenTask:
         """Read a task. One with problems becomes a stand-in, so that needs are still checked."""
+        check_cpu_limit()
         path: Path = ("tasks", name)
         check_name(name, _TASK_NAME, path, self.problems)
         raw = self.written[name]

@@ -14,7 +14,15 @@ from typing import TYPE_CHECKING, Any
 from jinja2 import nodes
 
 from warrener.values.problems import CANDIDATES, meant, printable
-from warrener.workflows.templates.filters import A_STEP, FILTERS, Budget, Effort, TemplateProblem, as_text
+from warrener.workflows.templates.filters import (
+    A_STEP,
+    FILTERS,
+    Budget,
+    Effort,
+    TemplateProblem,
+    as_text,
+    check_cpu_limit,
+)
 
 if TYPE_CHECKING:
     from warrener.values.json_text import Json
@@ -127,6 +135,7 @@ def _filter(node: Any, context: Mapping[str, Json], budget: Budget) -> Json:
         if node.name == "default":
             return arguments[0]
         raise
+    check_cpu_limit()
     budget.work.take(sum(len(item) for item in (value, *arguments) if isinstance(item, (str, list, tuple, Mapping))))
     return FILTERS[node.name].compute(budget, value, *arguments)
 
@@ -165,6 +174,7 @@ def _compare(node: Any, context: Mapping[str, Json], budget: Budget) -> bool:
     left = value_of(node.expr, context, budget)
     for operand in node.ops:
         right = value_of(operand.expr, context, budget)
+        check_cpu_limit()
         budget.work.look(left, right)
         try:
             holds = _COMPARISONS[operand.op](left, right)

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import TYPE_CHECKING
 
+from warrener.cpu import cpu_limit_error
 from warrener.values.problems import show
 from warrener.workflows.templates import times
 
@@ -38,6 +39,12 @@ class TemplateProblem(ValueError):
     """A template cannot be accepted, or cannot be rendered; the message has the reason."""
 
 
+def check_cpu_limit() -> None:
+    """Raise TemplateProblem if the caller runs inside a `CpuLimit` that is exceeded."""
+    if (error := cpu_limit_error()) is not None:
+        raise TemplateProblem(error)
+
+
 class Effort:
     """The bound on what templates may look through, in characters and items; shared by all sections of a run.
 
@@ -56,6 +63,11 @@ class Effort:
             raise TemplateProblem(
                 f"the templates of a run may look through {MAX_SOUGHT:,} characters; look at less, or less often"
             )
+
+    @property
+    def is_spent(self) -> bool:
+        """Whether `take` has raised. Every further template would fail with the same message."""
+        return self._left < 0
 
     def count(self, cost: int) -> None:
         """Count the cost of work that has a bound of its own."""

@@ -21,7 +21,15 @@ from warrener.runs import SoFar
 from warrener.values.problems import ENOUGH, Path, Problem, join, meant, show
 from warrener.workflows.recent import Recent
 from warrener.workflows.templates.expressions import RULES, TESTS, constant, value_of
-from warrener.workflows.templates.filters import FILTERS, Budget, TemplateProblem, as_text, date_format, weigh
+from warrener.workflows.templates.filters import (
+    FILTERS,
+    Budget,
+    TemplateProblem,
+    as_text,
+    check_cpu_limit,
+    date_format,
+    weigh,
+)
 from warrener.workflows.templates.grammar import OPEN, parse
 
 if TYPE_CHECKING:
@@ -87,6 +95,7 @@ class Template:
 
     def render(self, context: Mapping[str, Json], budget: Budget) -> Json:
         """Compute the value; raises TemplateProblem."""
+        check_cpu_limit()
         if len(self.pieces) == 1:
             piece = self.pieces[0]
             value = piece if isinstance(piece, str) else value_of(piece, context, budget)
@@ -123,6 +132,7 @@ def truth(text: str, context: Mapping[str, Json], budget: Budget) -> bool:
 def _compile(text: str) -> Template:
     if len(text) > MAX_TEMPLATE:
         raise TemplateProblem(f"a text with templates has at most {MAX_TEMPLATE} characters, this one {len(text)}")
+    check_cpu_limit()
     pieces = tuple(_pieces(parse(text)))
     try:
         asks = _references(pieces)

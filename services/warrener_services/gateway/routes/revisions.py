@@ -64,12 +64,16 @@ async def add(run: TheRun, asked: AddAsked, caller: TheCaller, gateway: TheGatew
 @router.get("/rescue", summary="Say what a run has done, for another run of its workflow")
 async def rescue(run: TheRun, gateway: TheGateway) -> dict[str, Json]:
     """Return a rescue file: give it as `rescue` when you submit the workflow again, mended or not."""
+    row, text = await gateway.read(lambda tx: _found(tx, run, "rerun"))
+    # Planning can take seconds, so it runs neither on the event loop nor in a transaction.
+    plan = await asyncio.to_thread(lambda: Definition.accepted(text).plan(json.loads(row.params), run=facts_of(row)))
 
     def look(tx: Transaction) -> dict[str, Json]:
-        row, text = _found(tx, run, "rerun")
-        check_outputs(tx, row)
+        now, _ = _found(tx, run, "rerun")
+        if (now.digest, now.params) != (row.digest, row.params):
+            raise Conflict(f"run {row.id} was changed while its rescue file was being written; try again")
+        check_outputs(tx, now)
         maps = tx.maps.progress(row.id)
-        plan = Definition.accepted(text).plan(json.loads(row.params), run=facts_of(row))
         tasks = {one.name: one for one in tx.tasks.of_run(row.id, folded=True)}
         states = {name: one.state for name, one in tasks.items() if not is_said(one.policy, "outdated")}
         began = {name for name, one in tasks.items() if one.attempt or one.n in maps}

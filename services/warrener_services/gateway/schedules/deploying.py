@@ -8,6 +8,7 @@ from datetime import datetime
 from operator import attrgetter
 
 from warrener.client.views.schedules import DeployAsked, Deployed
+from warrener.cpu import CpuClock, CpuLimit
 from warrener.dispatch.journal import Journal
 from warrener.dispatch.links import link_workflow, links_of, loops, misspelt
 from warrener.errors import Conflict, InvalidWorkflow, StoreRefused
@@ -42,7 +43,7 @@ _content = attrgetter("digest", "owner", "rule")
 
 async def deploy(gateway: Gateway, caller: Caller, project: str, asked: DeployAsked) -> Deployed:
     """Let a workflow hold under its name; the same one again changes nothing. Raises InvalidWorkflow, Conflict."""
-    definition = await asyncio.to_thread(_read, asked.workflow)
+    definition = await asyncio.to_thread(_read_within_limit, asked.workflow, gateway.cpu_clock)
     name, now = schedule_name(project, definition.name), gateway.clock.now()
     old = (await gateway.read(lambda tx: tx.schedules.load([name]))).get(name)
     version = _following(None if old is None else old.deployed, name, definition, asked, now)
@@ -90,6 +91,11 @@ def remove(journal: Journal, name: str, by: str) -> ScheduleRow:
             tx.schedules.steer_backfill(backfill.id, "cancelled")
         stir(tx, row)
     return row
+
+
+def _read_within_limit(workflow: dict[str, Json] | str, cpu_clock: CpuClock) -> Definition:
+    with CpuLimit(cpu_clock):
+        return _read(workflow)
 
 
 def _read(workflow: dict[str, Json] | str) -> Definition:

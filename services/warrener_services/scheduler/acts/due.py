@@ -78,6 +78,8 @@ def _unanswered(tick: Tick, row: TaskRow) -> None:
 
 
 def _ready(tick: Tick, row: TaskRow) -> None:
+    if row.templated and not tick.cpu.allows(row):
+        return  # it stays due
     if row.templated and (fault := fault_of_next(tick, row)) is not None:
         tick.move(row, Move.FAIL, cause=Cause.TEMPLATE, message=fault)
         return

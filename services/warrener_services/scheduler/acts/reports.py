@@ -45,14 +45,40 @@ def on_reports(tick: Tick, message: Reports) -> None:
         row = tick.book.in_flight.get(report.task)
         if row is None or row.attempt != report.attempt or not proved(tick, row, message.worker, report):
             strange.append(report)
+        elif not row.templated and not is_said(row.policy, "adds"):
+            _accept(tick, message, row, report)
+        elif tick.cpu.allows(row):
+            with tick.cpu.step(row):
+                _accept(tick, message, row, report)
         else:
-            if row.boot is not None:
-                _receipt(tick, message, report, applied=True)
-            apply_report(tick, row, report, message.worker)
+            _postpone(tick, message, row, report)
     if strange:
         _judge_strange(tick, message, strange)
     if foreign:
         tick.out.forward(message, "reports", foreign)
+
+
+def _accept(tick: Tick, message: Reports, row: TaskRow, report: Report) -> None:
+    if row.boot is not None:
+        _receipt(tick, message, report, applied=True)
+    apply_report(tick, row, report, message.worker)
+
+
+def _postpone(tick: Tick, message: Reports, row: TaskRow, report: Report) -> None:
+    """Keep a report for a later tick, and keep its attempt alive until then.
+
+    If the scheduler stops first, the report counts as lost: the worker sends it again, or the attempt is repeated.
+    """
+    tick.book.postponed_reports.setdefault(report.ref, (message, report))
+    until = tick.now + tick.terms.lease_of(row)
+    tick.book.leases[row.ref] = max(until, tick.book.leases.get(row.ref, until))
+
+
+def apply_postponed_reports(tick: Tick) -> None:
+    """Handle the reports that earlier ticks have postponed, oldest first."""
+    postponed, tick.book.postponed_reports = tick.book.postponed_reports, {}
+    for message, report in postponed.values():
+        on_reports(tick, message.model_copy(update={"reports": [report]}))
 
 
 def apply_report(tick: Tick, row: TaskRow, report: Report, reporter: str) -> None:

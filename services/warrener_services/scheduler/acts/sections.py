@@ -20,7 +20,8 @@ def section_for(tick: Tick, row: TaskRow, attempt: int, changed: Mapping[str, Js
     `changed` are parameters that the attempt has instead of the run's.
     """
     packed = json.loads(row.section)
-    return written(row, rendered(packed, tick.ends_of(row.run, packed), attempt=attempt, changed=changed))
+    ends = tick.ends_of(row.run, packed)
+    return written(row, rendered(packed, ends, attempt=attempt, changed=changed, work=tick.effort()))
 
 
 def written(row: TaskRow, body: dict[str, Json]) -> str:

@@ -9,6 +9,7 @@ from typing import TypeVar
 from warrener.ids import RunId
 from warrener.states import State
 from warrener.store.intents import Intent
+from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
 from warrener_services.scheduler.acts.placing.review import review
 from warrener_services.scheduler.book.soundness import sound
@@ -56,29 +57,65 @@ def look_around(tick: Tick) -> None:
     notice_silence(tick)
     limit = _LIMIT + len(book.aside)  # rows that were left aside must not hide the rows behind them
     accepted = tick.tx.runs.accepted(book.epochs, limit)
-    for run, definition in _each(tick, accepted, lambda found: found[0].id):
-        if not tick.full:
-            take_up(tick, run, definition)
+    _expand_accepted(tick, accepted, limit)
     wanted = tick.tx.intents.pending(book.epochs, limit)
     begun: set[RunId] = set()  # runs with an intent that takes longer: the next one has to wait for it
     in_parts = {run for run, growth in book.growths.items() if growth.intent is not None}
     for intent in _each(tick, _in_order(tick, wanted), lambda intent: (intent.run, intent.id)):
         if intent.run in in_parts:
             continue
-        if not tick.full and intent.run not in begun and intents.on_intent(tick, intent):
+        if not tick.full and intent.run not in begun and _carry_out(tick, intent):
             tick.changes.done.append(intent.id)
         else:
             begun.add(intent.run)
             tick.runs.halfway.append("scheduler.intent-begun")
     due_limit = _DUE + len(book.aside)
     due = tick.tx.tasks.due(book.epochs, tick.now, due_limit)
-    for row in _workable(tick, due):
-        on_due(tick, row)
+    _handle_due(tick, due, due_limit)
     look_at_stranded(tick)
-    if limit in (len(accepted), len(wanted)) or len(due) == due_limit or tick.full or tick.changes.wanted:
+    is_page_full = limit in (len(accepted), len(wanted)) or len(due) == due_limit
+    if (is_page_full and tick.cpu.retry_at is None) or tick.full or tick.changes.wanted:
         book.look_at = tick.now  # there may be more
     elif any(not run.tasks and book.owns(run.shard) for run in tick.runs.new.values()):
         book.look_at = tick.now  # this look could not see them yet
+
+
+def _expand_accepted(tick: Tick, page: Sequence[tuple[RunRow, str | None]], limit: int) -> None:
+    """Expand accepted runs, those of quiet workflows first, even if they are queued behind this page."""
+    found = {run.id: (run, definition) for run, definition in page}
+    # A page of long definitions is cut short, so its length does not show whether there are more runs.
+    for exclusion in tick.cpu.exclusions("runs") if page else ():
+        found |= {one[0].id: one for one in tick.tx.runs.accepted(tick.book.epochs, limit, exclusion)}
+    tick.cpu.next_phase()
+    in_turn = sorted(found.values(), key=lambda one: tick.cpu.tier(one[0]))
+    for run, definition in _each(tick, in_turn, lambda one: one[0].id):
+        if not tick.full and tick.cpu.allows(run):
+            with tick.cpu.step(run):
+                take_up(tick, run, definition)
+    tick.cpu.next_phase()
+
+
+def _carry_out(tick: Tick, intent: Intent) -> bool:
+    """Carry out a command if the CPU budget allows it; return whether it is done. A cancel never waits."""
+    run = tick.runs.named({intent.run}).get(intent.run)
+    if run is None:
+        return True
+    if intent.what != "cancel" and not tick.cpu.allows(run):
+        return False
+    with tick.cpu.step(run):
+        return intents.on_intent(tick, intent)
+
+
+def _handle_due(tick: Tick, page: Sequence[TaskRow], limit: int) -> None:
+    """Handle due tasks, those of quiet workflows first, even if they are queued behind this page."""
+    found = {row.ref: row for row in page}
+    for exclusion in tick.cpu.exclusions("tasks") if len(page) == limit else ():
+        found |= {row.ref: row for row in tick.tx.tasks.due(tick.book.epochs, tick.now, limit, exclusion)}
+    tick.cpu.next_phase()
+    for row in _workable(tick, sorted(found.values(), key=tick.cpu.tier)):
+        # A task that has to wait keeps its place in the queue, and costs no write.
+        if row.state is not State.WAITING or not row.templated or tick.cpu.allows(row):
+            on_due(tick, row)
 
 
 def _workable(tick: Tick, due: Sequence[TaskRow]) -> Iterator[TaskRow]:

@@ -11,11 +11,13 @@ import json
 import re
 from collections.abc import Sequence
 from datetime import datetime
+from typing import NamedTuple
 
 import structlog
 from pydantic_core import to_json
 
 from warrener.broker import Delivery
+from warrener.cpu import CpuLimit
 from warrener.errors import InvalidMessage, InvalidWorkflow
 from warrener.ids import RunKey
 from warrener.messages.submissions import MOST_RUNS, Acceptance, RunRequest, Submit
@@ -36,6 +38,7 @@ from warrener_services.scheduler.acts.placing.concurrency import drop, is_admitt
 from warrener_services.scheduler.acts.portions import read_bounds
 from warrener_services.scheduler.book.growths import PlanPart, RefusedPlan
 from warrener_services.scheduler.tick.alerts import run_refused
+from warrener_services.scheduler.tick.cpu_budget import SHARE_S
 from warrener_services.scheduler.tick.tick import Tick
 
 from .large_runs import is_large, items_rows, task_row
@@ -44,7 +47,7 @@ from .placing.paths import longest_paths
 log = structlog.get_logger(__name__)
 
 _REPLIES = re.compile(r"(?:replies|amq\.rabbitmq\.reply-to)\.[!-~]{1,230}")
-_MAX_KEY = 200
+_MAX_KEY, _MAX_NAME = 200, 64
 _MOST_READING_S = 1.0
 """The most time for reading a definition in a tick: all other runs wait meanwhile."""
 _TOO_COSTLY = (
@@ -74,11 +77,35 @@ def refusal_of(raw: bytes, problem: str) -> list[Acceptance]:
     return [Acceptance(key=key, new=False, state="", problems=[problem]) for key in named]
 
 
-def on_submit(tick: Tick, message: Submit) -> list[Acceptance]:
-    """Accept runs; the same owner and key always give the same run."""
+def on_submit(tick: Tick, message: Submit, earlier: Sequence[Acceptance] = ()) -> list[Acceptance]:
+    """Accept runs; the same owner and key always give the same run.
+
+    Args:
+        tick: The current tick.
+        message: The submission.
+        earlier: The results of its first runs, which earlier ticks have handled.
+
+    Returns:
+        The results so far. If there are fewer than runs, the CPU budget has left the others to a later tick.
+    """
+    name = message.workflow.get("workflow")
+    sender = _Sender(message.owner, name[:_MAX_NAME] if isinstance(name, str) else "", message.project)
+    if not tick.cpu.allows(sender):
+        return [*earlier]
+    with tick.cpu.step(sender):
+        return [*earlier, *_accept_some(tick, message, message.runs[len(earlier) :])]
+
+
+class _Sender(NamedTuple):
+    owner: str
+    workflow: str
+    project: str
+
+
+def _accept_some(tick: Tick, message: Submit, requests: Sequence[RunRequest]) -> list[Acceptance]:
     text = to_json(message.workflow, inf_nan_mode="constants").decode()
     if reading_s(text) > _MOST_READING_S:
-        return [Acceptance(key=run.key, problems=[_TOO_COSTLY]) for run in message.runs]
+        return [Acceptance(key=run.key, problems=[_TOO_COSTLY]) for run in requests]
     try:
         definition = Definition.read(text)
         misfits = [*tick.files.wrong_within(definition), *_unknown_limits(tick, definition)]
@@ -87,10 +114,15 @@ def on_submit(tick: Tick, message: Submit) -> list[Acceptance]:
         # Of many runs, only the first result has all problems: a thousand sentences for each would be too much.
         return [
             Acceptance(key=run.key, problems=list(error.problems[: None if n == 0 else 1]))
-            for n, run in enumerate(message.runs)
+            for n, run in enumerate(requests)
         ]
     planner = Planner(definition, len(tick.runs.new))
-    results = [_accept(tick, message, planner, request, misfits) for request in message.runs]
+    results: list[Acceptance] = []
+    parsed_s = tick.terms.cpu_clock()
+    for request in requests:
+        results.append(_accept(tick, message, planner, request, misfits))
+        if tick.terms.cpu_clock() - parsed_s > 2 * SHARE_S:  # the next tick has to read the message again
+            break
     tick.planning += _A_CHARACTER * len(text) + planner.done
     if any(result.new and result.run for result in results):
         tick.runs.define(definition)
@@ -176,9 +208,13 @@ def take_up(tick: Tick, loaded: RunRow, text: str | None) -> None:
         return
     work = Effort()
     try:
-        plan = tick.fitted(Definition.accepted(text).plan(json.loads(run.params), run=facts_of(run), work=work))
-    except InvalidWorkflow as error:  # another version of a program, or of the targets file, accepted the run
-        _refuse(tick, run, str(error))
+        with CpuLimit(tick.terms.cpu_clock, READ_AT_ONCE_S) as limit:
+            plan = tick.fitted(Definition.accepted(text).plan(json.loads(run.params), run=facts_of(run), work=work))
+    except InvalidWorkflow as error:
+        if limit.exceeded:
+            tick.runs.grow(run)  # a separate process has the time
+        else:  # another version of a program, or of the targets file, accepted the run
+            _refuse(tick, run, str(error))
         return
     finally:
         tick.planning += work.done

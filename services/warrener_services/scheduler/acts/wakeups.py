@@ -32,17 +32,23 @@ def heed_wakeups(tick: Tick) -> None:
     limit = _AT_ONCE + len(book.aside)
     wakeups = tick.tx.dispatch.wakeups_of(book.epochs, limit)
     rows = tick.tx.tasks.load([TaskRef(one.run, one.n) for one in wakeups])
+    is_postponed = False
+    tick.cpu.next_phase()
     for one in wakeups:
         tick.doing = ref = TaskRef(one.run, one.n)
         if book.is_aside(ref, tick.now) or ref in tick.tx.tasks.unreadable or not tick.owns(one.shard):
             continue
-        tick.changes.woken.append(one.id)
         row = tick.row(rows[ref]) if ref in rows else None
+        if row is not None and not tick.cpu.allows(row):
+            is_postponed = True
+            continue
+        tick.changes.woken.append(one.id)
         if row is not None and row.state is State.DEFERRED and not fail_damaged(tick, row):
-            _wake(tick, row, one)
+            with tick.cpu.step(row):
+                _wake(tick, row, one)
     tick.doing = None
-    book.dispatch.is_woken = len(wakeups) == limit
-    if book.dispatch.is_woken:
+    book.dispatch.is_woken = is_postponed or len(wakeups) == limit
+    if book.dispatch.is_woken and not is_postponed:
         book.look_by(tick.now)
 
 

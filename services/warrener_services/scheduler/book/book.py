@@ -16,8 +16,10 @@ from typing import NamedTuple
 
 import structlog
 
-from warrener.ids import BootId, RunId, TaskRef
+from warrener.ids import AttemptRef, BootId, RunId, TaskRef
 from warrener.lanes import Lane
+from warrener.messages.reports import Report, Reports
+from warrener.messages.submissions import Acceptance
 from warrener.messages.usage import KnownProgress
 from warrener.rules.alerts import Alert
 from warrener.rules.credit import smooth_rate
@@ -39,6 +41,7 @@ from warrener_services.scheduler.book.charges import OwnCharges
 from warrener_services.scheduler.book.lines import Lines
 
 from .bookmarks import Bookmarks
+from .cpu_usage import CpuUsage
 from .dispatch import DispatchNews
 from .expected_ends import ExpectedEnds
 from .fleet.early import Early
@@ -178,6 +181,11 @@ class Book:
     throttles: dict[RunId, Throttle] = field(default_factory=dict)
     dispatch: DispatchNews = field(default_factory=DispatchNews)
     maps: OpenMaps = field(default_factory=OpenMaps)
+    cpu_usage: CpuUsage = field(default_factory=CpuUsage)
+    partial_submissions: dict[bytes, Sequence[Acceptance]] = field(default_factory=dict)
+    """The results so far of submissions that take several ticks, by the body of their message."""
+    postponed_reports: dict[AttemptRef, tuple[Reports, Report]] = field(default_factory=dict)
+    """Reports that the CPU budget has left for a later tick, each with its message. They have no receipt yet."""
     growths: dict[RunId, Growth] = field(default_factory=dict)  # accepted runs that are too large for one tick
     defined: set[str] = field(default_factory=set)  # digests of definitions that the store has
     defined_since: datetime | None = None

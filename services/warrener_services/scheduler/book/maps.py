@@ -63,6 +63,11 @@ class OpenMaps:
         if ref in self._known:
             self._waiting[ref] = None
 
+    def look_at_first(self, refs: list[TaskRef]) -> None:
+        """Queue maps that have missed their turn before all others."""
+        if refs:
+            self._waiting = dict.fromkeys(refs) | self._waiting
+
     def look_at_all(self, run: RunId | None = None) -> None:
         """Let all maps begin further items, or those of one run."""
         self._waiting.update((ref, None) for ref in self._known if run in (None, ref.run))

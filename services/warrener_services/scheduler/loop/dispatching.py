@@ -38,7 +38,7 @@ class Dispatching:
 
     def __init__(self, engine: Engine, store: Store, broker: Broker, clock: Clock, terms: Terms) -> None:
         self._engine, self._broker, self._clock, self._terms = engine, broker, clock, terms
-        self._dispatcher = Dispatcher(store, clock.now, terms.shards, terms.rng)
+        self._dispatcher = Dispatcher(store, clock.now, terms.shards, terms.rng, terms.cpu_clock)
         self.called, self._woken = asyncio.Event(), asyncio.Event()
         self._asked: list[Mapping[str, WantedLook]] = []
         self._seen: dict[str, tuple[WantedLook, Sighting]] = {}

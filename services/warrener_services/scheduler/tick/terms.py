@@ -7,6 +7,7 @@ from datetime import timedelta
 from random import Random, SystemRandom
 from typing import cast
 
+from warrener.cpu import CpuClock, stopped_cpu_clock, thread_cpu_s
 from warrener.messages.keys import Keys
 from warrener.store import Incarnation
 from warrener.store.tasks import TaskRow
@@ -33,12 +34,13 @@ class Terms:
     """The name of this scheduler."""
     shard_lease: timedelta = timedelta(seconds=6)
     site_lost_after: timedelta = timedelta(minutes=15)
+    cpu_clock: CpuClock = thread_cpu_s
 
     def unsigned(self) -> Terms:
         """Return the terms for another process, which thinks and signs nothing."""
         is_seeded = not isinstance(self.rng, SystemRandom)
         rng = Random(self.rng.getrandbits(64)) if is_seeded else _TravellingRandom()  # noqa: S311 - a simulation's
-        return replace(self, keys=cast("Keys", None), rng=rng)
+        return replace(self, keys=cast("Keys", None), rng=rng, cpu_clock=stopped_cpu_clock)
 
     def next_attempt(self, row: TaskRow) -> int:
         """Number the next attempt of a task: beyond all attempts that may have followed the backup of the task."""

@@ -45,6 +45,7 @@ from warrener_services.scheduler.tick.admin_files import TickFiles
 from warrener_services.scheduler.tick.profiles import first_profile
 
 from .alerts import message_parked, task_ended
+from .cpu_budget import CpuBudget
 from .outgoing import TOLD_MOVES, Outgoing
 from .runs import TickRuns
 from .terms import Terms
@@ -63,6 +64,7 @@ class Tick:
         self.out = Outgoing(terms, now, book.fleet.number_of)
         self.changes = Changes()
         """The changes that this tick leaves in the store; `close` completes them."""
+        self.cpu = CpuBudget(book.cpu_usage, terms.cpu_clock, now, self.changes)
         self.runs = TickRuns(book, tx, now, self.out, self.changes)
         self.finished: list[TaskRow] = []
         self.ended: dict[TaskRef, TaskRow] = {}  # the same by their names

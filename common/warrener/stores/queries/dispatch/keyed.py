@@ -52,8 +52,13 @@ class SqlKeyed(Generic[R]):
         query = _found(self._table, (*equal,), is_bounded=after is not None, backwards=backwards)
         return self.read(query, {**equal, "after": after, "limit": limit})
 
-    def due(self, by: datetime, limit: int, /, **equal: Any) -> list[R]:
-        return self.read(_due(self._table, (*equal,)), {**equal, "until": by, "limit": limit})
+    def due(
+        self, by: datetime, limit: int, exclude: tuple[str, Sequence[Any]] | None = None, /, **equal: Any
+    ) -> list[R]:
+        query = _due(self._table, (*equal,))
+        if exclude is not None:
+            query = query.where(self._table.c[exclude[0]].not_in(exclude[1]))
+        return self.read(query, {**equal, "until": by, "limit": limit})
 
     def count(self, most: int, /, *, after: Any = None, **equal: Any) -> int:
         found = _found(self._table, (*equal,), is_bounded=after is not None, backwards=False)

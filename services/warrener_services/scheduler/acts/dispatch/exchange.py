@@ -45,6 +45,7 @@ def hear_dispatcher(tick: Tick) -> None:
 
 def tell_dispatcher(tick: Tick) -> bool:
     """Write the last memos of a tick; return whether the dispatcher should be woken."""
+    tick.cpu.next_phase()
     for row in tick.made:
         if row.templated:
             promise(tick, row)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 from warrener.dispatch.topics import place_of, task_name
@@ -27,12 +28,11 @@ def promise(tick: Tick, row: TaskRow) -> None:
         return
     packed, places = packed_of(row), []
     for one in (*packed["data"].get("produces", ()), *packed.get("item_data", {}).get("produces", ())):
-        try:
-            path = text_of(
-                compile_template(one["dataset"]), context_of(packed, {}), Budget(work=tick.effort()), "dataset"
-            )
-        except ValueError:  # it depends on an output
-            path = f"{one['dataset'].partition('/')[0]}/{ANY}"
+        path = f"{one['dataset'].partition('/')[0]}/{ANY}"  # if it depends on an output, or there is no time for it
+        if tick.cpu.allows(row):
+            with tick.cpu.step(row), suppress(ValueError):
+                budget = Budget(work=tick.effort())
+                path = text_of(compile_template(one["dataset"]), context_of(packed, {}), budget, "dataset")
         places.append(place_of(row.project, path))
     if places:
         tick.memo(About.PROMISE, task_name(row.ref), compact(places))

@@ -137,7 +137,10 @@ def _new_child(tick: Tick, row: TaskRow) -> RunRow:
     text = None if parent is None else tick.runs.definition(parent.digest)
     if parent is None or text is None:
         raise TaskFailed(Cause.TEMPLATE, f"task '{row.name}': the definition of its run is gone")
-    definition = Definition.accepted(text).children.get(body["name"])
+    try:
+        definition = Definition.accepted(text).children.get(body["name"])
+    except InvalidWorkflow as error:  # the CPU limit has interrupted the parser
+        raise TaskFailed(Cause.TEMPLATE, f"task '{row.name}': {error}") from error
     if definition is None:
         says = f"its run was changed, and has no workflow {body['name']} any more"
         raise TaskFailed(Cause.TEMPLATE, f"task '{row.name}': {says}")

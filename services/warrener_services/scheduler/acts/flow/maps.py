@@ -220,19 +220,24 @@ def reopen_map(tick: Tick, row: MapRow, again: int, failed: int) -> None:
 
 def begin_items(tick: Tick) -> None:
     """Look at the maps that may begin further items, or end; what does not fit into this tick waits for the next."""
+    postponed: list[TaskRef] = []
     while not (tick.full or tick.is_long) and (one := tick.book.maps.to_look_at()) is not None:
         run = tick.runs.get(one.row.run)
         if run is None or run.state not in _GOING or (run.paused_at is not None and not one.stops):
             continue
         if run.id in tick.edges:
             tick.later.add(one.row.ref)  # once the store knows what follows its items now
+        elif tick.cpu.allows(run):
+            with tick.cpu.step(run):
+                _go_on(tick, one, run)
         else:
-            _go_on(tick, one, run)
+            postponed.append(one.row.ref)
     for ref in tick.later:
         tick.book.maps.look_at(ref)
     tick.later.clear()
     if tick.book.maps:
         tick.book.look_by(tick.now)
+    tick.book.maps.look_at_first(postponed)
 
 
 def _go_on(tick: Tick, one: OpenMap, run: RunRow) -> None:
@@ -290,7 +295,7 @@ def _begin_some(tick: Tick, one: OpenMap, pattern: Pattern, run: RunRow) -> None
     number = min(room(row, one.bounds, is_line_short=is_short), tick.room_for(pattern.task))
     begun = 0
     while begun < number and _has_items(tick, one):
-        if tick.full or tick.is_long:  # items with inner runs make many tasks each
+        if tick.full or tick.is_long or (begun and not tick.cpu.allows(run)):  # an item may be a whole sub-workflow
             tick.later.add(row.ref)
             break
         _begin(tick, one, pattern, one.items[row.made - one.begins])
@@ -323,6 +328,8 @@ def _follow_items(tick: Tick, one: OpenMap, pattern: Pattern, run: RunRow) -> bo
     begun = 0
     for ref in refs:
         if tick.full or tick.is_long or not _has_items(tick, one, fields["first"]):
+            break
+        if begun and not tick.cpu.allows(run):
             break
         before = tick.recent(ref) or tick.row(stored[ref])
         _begin_behind(tick, one, pattern, one.items[row.made - one.begins], before)

@@ -257,8 +257,8 @@ def _plan(tick: Tick, run: RunRow) -> tuple[Definition, Plan]:
     text = tick.runs.definition(run.digest)
     if text is None:
         raise Unfit("the definition of the run is gone")
-    definition = Definition.accepted(text)
     try:
+        definition = Definition.accepted(text)
         return definition, definition.plan(json.loads(run.params), run=facts_of(run), work=tick.effort())
     except InvalidWorkflow as error:
         raise Unfit(str(error)) from error

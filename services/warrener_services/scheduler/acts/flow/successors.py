@@ -225,11 +225,18 @@ def _excuse(tick: Tick, row: TaskRow, handler: TaskRow) -> None:
 
 def stand_in_line(tick: Tick, row: TaskRow) -> None:
     """Begin a task whose needs are met: decide what was left open for their ends, and make it ready."""
-    if tick.is_long and (row.templated or row.kind == Kind.WORKFLOW):
+    if not row.templated and row.kind != Kind.WORKFLOW:
+        _evaluate_and_begin(tick, row)
+    elif tick.is_long or not tick.cpu.allows(row):
         tick.note(row)
         row.due_at = tick.now
         tick.book.look_by(tick.now)
-        return
+    else:
+        with tick.cpu.step(row):
+            _evaluate_and_begin(tick, row)
+
+
+def _evaluate_and_begin(tick: Tick, row: TaskRow) -> None:
     if row.templated:
         give_token(tick, row)
         try:

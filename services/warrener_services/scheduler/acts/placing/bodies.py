@@ -80,7 +80,8 @@ def _rendered(tick: Tick, row: TaskRow, attempt: int) -> str:
     if key not in tick.bodies:
         retry = policy_of(row.policy).retry
         changed = retry.changed(_failed(tick, row)) if retry.change and row.tries else {}
-        tick.bodies[key] = section_for(tick, row, attempt, changed)
+        with tick.cpu.step(row):
+            tick.bodies[key] = section_for(tick, row, attempt, changed)
     return tick.bodies[key]
 
 

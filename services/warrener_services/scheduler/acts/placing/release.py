@@ -208,6 +208,9 @@ class _Release:
             book.lines.stir(row.line).discard(row.ref)
             return None
         tick.doing = row.ref
+        if row.templated and not tick.cpu.allows(row):
+            self._pass_over(row)
+            return None
         if (row.templated or row.site) and (fault_of_next(tick, row) or astray(tick, row)):
             tick.note(row)
             row.due_at = tick.now  # it fails in the next tick

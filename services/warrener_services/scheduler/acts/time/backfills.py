@@ -33,7 +33,7 @@ def fill(ledger: FireLedger, row: ScheduleRow, backfill: BackfillRow) -> datetim
             if not backfill.only_failed:  # a window would take a time without a run for skipped
                 ledger.skip(fire, FireReason.EXISTS)
             backfill.existing += 1
-        elif ledger.is_full:
+        elif ledger.must_wait(backfill.deployed):
             return now
         elif len(going) >= backfill.parallel or not ledger.has_quota(backfill.deployed.owner):
             return now + LOOK_AGAIN

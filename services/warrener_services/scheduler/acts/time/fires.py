@@ -125,7 +125,7 @@ class Firing:
             if not has_room(len(self._going)):
                 return self._now + LOOK_AGAIN
             is_stored = not self._waiting if self._newest_first else self._stored > 0
-            if (is_stored and not stored) or self._ledger.is_full:
+            if (is_stored and not stored) or self._ledger.must_wait(self._row.deployed):
                 return self._now
             if not self._ledger.has_quota(self._row.deployed.owner):
                 return self._now + LOOK_AGAIN

@@ -41,6 +41,7 @@ class FireLedger:
             row.deployed.digest: row.deployed.workflow for row in rows if row.deployed.digest and _may_fire(row, tick)
         }
         self._texts: dict[str, str] = {}
+        self._last_started: str | None = None
         ended = {run.id for run in tick.runs.ended if run.state in FINAL}
         stored = tick.tx.schedules.going([row.name for row in rows])
         self._going = {key: [run for run in runs if run not in ended] for key, runs in stored.items()}
@@ -49,6 +50,10 @@ class FireLedger:
     def is_full(self) -> bool:
         """Whether further fires have to wait for the next tick. Submissions do not count: they cannot starve fires."""
         return len(self.fires) >= _MOST_FIRES or self.tick.planning - self._planned >= MOST_PLANNING
+
+    def must_wait(self, deployed: DeployedRow) -> bool:
+        """Return whether a schedule has to leave its next run to a later tick; it may always start one."""
+        return self.is_full or (self._last_started == deployed.schedule and not self.tick.cpu.allows(deployed))
 
     def going(self, schedule: str, origin: str) -> list[RunId]:
         """Return the unfinished runs of a schedule's clock, or of a backfill."""
@@ -79,7 +84,7 @@ class FireLedger:
 
     def start(self, fire: FireRow, deployed: DeployedRow, schedule: Schedule, task_class: str | None = None) -> FireRow:
         """Give a fire its run; it is skipped as `refused` if none can be made."""
-        text = self._text(deployed)
+        text, self._last_started = self._text(deployed), deployed.schedule
         try:
             run = self._run(fire, deployed, schedule, Definition.accepted(text), task_class)
         except InvalidWorkflow as error:

@@ -31,7 +31,7 @@ def fire_due(tick: Tick, by: datetime) -> datetime | None:
     left = _visit_all(tick, [rows[name] for name in names if name in rows]) if rows else set()
     tick.changes.heeded += [stir for stir, name in stirs.items() if name not in left]
     if left or _AT_ONCE in (len(stirs), len(due)):
-        return tick.now
+        return tick.now if tick.changes.schedules or tick.cpu.retry_at is None else tick.cpu.retry_at
     return min(filter(None, {**coming, **{name: row.due_at for name, row in rows.items()}}.values()), default=None)
 
 
@@ -42,11 +42,12 @@ def _visit_all(tick: Tick, rows: Collection[ScheduleRow]) -> set[str]:
     for backfill in tick.tx.schedules.open_backfills([row.name for row in rows]):
         backfills[backfill.deployed.schedule].append(backfill)
     for row in rows:
-        if ledger.is_full:
+        if ledger.is_full or not tick.cpu.allows(row.deployed):
             left.add(row.name)
         elif tick.owns(row.shard):
             tick.doing, before = ("schedule", row.name), _progress(row)
-            _visit(ledger, row, backfills[row.name])
+            with tick.cpu.step(row.deployed):
+                _visit(ledger, row, backfills[row.name])
             if _progress(row) != before:
                 tick.changes.schedules.append(row)
     tick.doing = None

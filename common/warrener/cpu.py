@@ -1,0 +1,111 @@
+"""Limits on measured CPU time, for work whose cost depends on a user's input.
+
+Cost estimates (`Effort`) reject most expensive inputs, and do so in the same way on every host. A `CpuLimit` is the
+backstop for what they miss. Like `asyncio.timeout`, it applies to everything that runs inside its `with` block, so it
+also covers code that forgets to count its cost. The code that parses and evaluates templates polls `cpu_limit_error`.
+"""
+
+from __future__ import annotations
+
+import gc
+import threading
+import time
+from collections.abc import Callable
+from contextvars import ContextVar, Token
+from typing import Self
+
+CpuClock = Callable[[], float]
+"""Returns the CPU seconds that the calling thread has used. Tests and the simulation inject their own."""
+
+MAX_STEP_S = 1.0
+"""The CPU time after which a step that other users wait for is interrupted."""
+
+_POLLS_PER_READING = 8
+"""Reading the clock is a system call, which costs as much as a simple template."""
+_OLDEST_GENERATION = 2
+_MESSAGE = (
+    f"it was stopped at the CPU time limit of {MAX_STEP_S:g} s, because other runs wait for it; simplify the"
+    " templates, move the computation into a task, or split the workflow"
+)
+
+
+class _FullCollections(threading.local):
+    """The CPU time that one thread has spent in full garbage collections."""
+
+    total_s = 0.0
+    started_s = 0.0
+
+
+_collections = _FullCollections()
+
+
+def _record_collection(phase: str, info: dict[str, int]) -> None:
+    if info["generation"] != _OLDEST_GENERATION:
+        return
+    if phase == "start":
+        _collections.started_s = time.thread_time()
+    else:
+        _collections.total_s += time.thread_time() - _collections.started_s
+
+
+def thread_cpu_s() -> float:
+    """Return the CPU seconds of the calling thread, without full garbage collections.
+
+    A full collection of a large heap can take a second, and the step that happens to trigger it is not at fault.
+    """
+    if _record_collection not in gc.callbacks:
+        gc.callbacks.append(_record_collection)
+    return time.thread_time() - _collections.total_s
+
+
+def stopped_cpu_clock() -> float:
+    """Return 0: with this clock, no limit is ever reached."""
+    return 0.0
+
+
+class CpuLimit:
+    """A limit on the CPU time of the synchronous code inside a `with` block. The innermost limit applies.
+
+    Attributes:
+        limit_s: The CPU seconds that the block may use.
+        exceeded: Whether `poll` has found the limit exceeded. If so, the errors of the block may be due to that.
+    """
+
+    __slots__ = ("_clock", "_polls", "_started_s", "_token", "exceeded", "limit_s")
+    _token: Token[CpuLimit | None]
+
+    def __init__(self, clock: CpuClock, limit_s: float = MAX_STEP_S) -> None:
+        self._clock, self.limit_s = clock, limit_s
+        self._started_s, self._polls, self.exceeded = 0.0, 0, limit_s <= 0
+
+    def __enter__(self) -> Self:
+        self._started_s, self._token = self._clock(), _current.set(self)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        _current.reset(self._token)
+
+    @property
+    def used_s(self) -> float:
+        """The CPU seconds since the block was entered."""
+        return self._clock() - self._started_s
+
+    def exempt(self, seconds: float) -> None:
+        """Do not count time that was spent inside the block on behalf of something else."""
+        self._started_s += seconds
+
+    def poll(self) -> str | None:
+        """Return an error message if the limit is exceeded, and None otherwise."""
+        self._polls += 1
+        if not self.exceeded and not self._polls % _POLLS_PER_READING:
+            self.exceeded = self.used_s > self.limit_s
+        return _MESSAGE if self.exceeded else None
+
+
+_current: ContextVar[CpuLimit | None] = ContextVar("cpu_limit", default=None)
+
+
+def cpu_limit_error() -> str | None:
+    """Return an error message if the enclosing `CpuLimit` is exceeded; None if it is not, or if there is none."""
+    limit = _current.get()
+    return None if limit is None else limit.poll()

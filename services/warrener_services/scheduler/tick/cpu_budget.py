@@ -1,0 +1,147 @@
+"""The CPU budget of a tick: a backstop that measures time, and so does not depend on cost estimates.
+
+A *step* is a piece of work whose cost depends on a user's input: expanding a run, evaluating the templates of a task,
+creating map items, applying a report that adds tasks, firing a schedule. The caller asks `allows` before a step, leaves
+the work for a later tick if the answer is no, and otherwise runs it inside `step`. There are three rules.
+
+1. Steps are sorted into three tiers, as in a multilevel feedback queue: those of owners who have used little CPU time
+   recently, those of the quiet workflows of busy owners, and those of busy workflows. In each phase of a tick, each
+   tier may start steps for `SHARE_S`. So a busy workflow cannot use up the time of a quiet one, and the early phases of
+   a tick cannot starve the later ones.
+2. An owner whose steps take `LONG_S` in one tick is paused for as long again as they took. Other runs need several
+   ticks to finish, and so they wait for one long tick at most.
+3. Once a workflow has used `MAX_STEP_S` in one tick, its templates are interrupted, which fails their tasks, and an
+   alert is raised. This also bounds the few steps that cannot be postponed.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import datetime, timedelta
+from typing import NamedTuple, Protocol
+
+from warrener.cpu import MAX_STEP_S, CpuClock, CpuLimit
+from warrener.rules.alerts import Alert, AlertKind
+from warrener.store import Changes
+from warrener.store.runs import Exclusion
+from warrener_services.scheduler.book.cpu_usage import CpuUsage
+
+SHARE_S = 0.05
+"""The CPU time of one tier in one phase of a tick. A step that has started may exceed it."""
+LONG_S = 0.35
+"""The CPU time in one tick after which an owner is paused."""
+_BUSY_S = SHARE_S / 2
+"""The CPU time in one tick after which an owner or a workflow counts as busy."""
+_BUSY_FOR = timedelta(seconds=5)
+_RETRY_PAUSED_AFTER = timedelta(seconds=0.05)
+_SEARCH_EVERY = timedelta(seconds=0.2)
+"""A search scans the whole backlog, so not every tick makes one."""
+_MAX_EXCLUDED = 200
+
+
+class Work(Protocol):
+    """A run, a task or a deployed workflow: whatever a step is charged to."""
+
+    @property
+    def owner(self) -> str | None: ...
+    @property
+    def workflow(self) -> str: ...
+    @property
+    def project(self) -> str: ...
+
+
+class _Step(NamedTuple):
+    key: tuple[str, str]
+    """The owner and the workflow."""
+    limit: CpuLimit
+
+
+class CpuBudget:
+    """The CPU time that the steps of one tick have used."""
+
+    def __init__(self, usage: CpuUsage, clock: CpuClock, now: datetime, changes: Changes) -> None:
+        self._usage, self._clock, self._now, self._changes = usage, clock, now, changes
+        self._usage.expire(now)
+        self._by_tier = [0.0, 0.0, 0.0]
+        self._by_owner: dict[str, float] = defaultdict(float)
+        self._by_workflow: dict[tuple[str, str], float] = defaultdict(float)
+        self._running: _Step | None = None
+        self.retry_at: datetime | None = None
+        """When to try the postponed work again; None if this tick has postponed nothing."""
+
+    def next_phase(self) -> None:
+        """Give each tier a new share."""
+        self._by_tier = [0.0, 0.0, 0.0]
+
+    def tier(self, work: Work) -> int:
+        """Return 0 for the work of a quiet owner, 1 for a quiet workflow of a busy owner, and 2 for a busy workflow."""
+        owner = work.owner or ""
+        if owner not in self._usage.busy_owners:
+            return 0
+        return 2 if (owner, work.workflow) in self._usage.busy_workflows else 1
+
+    def allows(self, work: Work) -> bool:
+        """Return whether a step may start or, inside a step, continue. If not, `retry_at` is set."""
+        if (work.owner or "") in self._usage.paused_owners:
+            self.retry_at = self.retry_at or self._now + _RETRY_PAUSED_AFTER
+            return False
+        running = self._running
+        running_s = running.limit.used_s if running is not None and running.key[0] == (work.owner or "") else 0.0
+        if self._by_tier[self.tier(work)] + running_s < SHARE_S:
+            return True
+        self.retry_at = self._now
+        return False
+
+    @contextmanager
+    def step(self, work: Work) -> Iterator[None]:
+        """Measure a step, and interrupt its templates at the limit. Steps can be nested."""
+        outer, key = self._running, (work.owner or "", work.workflow)
+        if outer is not None and outer.key == key:
+            yield
+            return
+        with CpuLimit(self._clock, MAX_STEP_S - self._by_workflow[key]) as limit:
+            self._running = _Step(key, limit)
+            try:
+                yield
+            finally:
+                used_s, self._running = limit.used_s, outer
+                self._charge(work, used_s)
+                if outer is not None:
+                    outer.limit.exempt(used_s)
+
+    def exclusions(self, table: str) -> list[Exclusion]:
+        """Return the filters that find the work of tiers 0 and 1 behind a backlog; none if it is too soon to search."""
+        usage = self._usage
+        if not usage.busy_owners or self._now < usage.next_search_at.get(table, self._now):
+            return []
+        usage.next_search_at[table] = self._now + _SEARCH_EVERY
+        owners, workflows = [*usage.busy_owners], [name for _, name in usage.busy_workflows]
+        return [Exclusion(owners=owners[-_MAX_EXCLUDED:]), Exclusion(workflows=workflows[-_MAX_EXCLUDED:])]
+
+    def _charge(self, work: Work, used_s: float) -> None:
+        usage, owner = self._usage, work.owner or ""
+        self._by_tier[self.tier(work)] += used_s
+        self._by_owner[owner] += used_s
+        self._by_workflow[owner, work.workflow] += used_s
+        if (owner_s := self._by_owner[owner]) < _BUSY_S:
+            return
+        ends_at = self._now + timedelta(seconds=2 * owner_s)  # `now` is the start of the tick
+        usage.busy_owners[owner] = ends_at + _BUSY_FOR
+        if (workflow_s := self._by_workflow[owner, work.workflow]) >= _BUSY_S:
+            usage.busy_workflows[owner, work.workflow] = ends_at + _BUSY_FOR
+        if owner_s >= LONG_S:
+            usage.paused_owners[owner] = ends_at
+        if workflow_s > MAX_STEP_S >= workflow_s - used_s:
+            self._changes.alerts.append((_alert(work, workflow_s), self._now))
+
+
+def _alert(work: Work, used_s: float) -> Alert:
+    return Alert(
+        AlertKind.CPU_LIMIT, f"{work.project}/{work.workflow}",
+        f"The workflow {work.workflow} used {used_s:.1f} s of the scheduler's CPU time at once"
+        f" (limit: {MAX_STEP_S:g} s). Other runs had to wait for it.",
+        cause="It has very expensive templates or a very long list of items, or it adds tasks to a very large run.",
+        owner=work.owner or "", project=work.project, look=f"warrener runs --workflow {work.workflow}",
+    )  # fmt: skip
