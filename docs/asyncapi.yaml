@@ -3165,23 +3165,6 @@ components:
           default: false
           title: Blames Host
           type: boolean
-        part:
-          anyOf:
-          - enum:
-            - before
-            - after
-            type: string
-          - type: 'null'
-          default: null
-          title: Part
-        out_of_memory:
-          default: false
-          title: Out Of Memory
-          type: boolean
-        target_down:
-          default: false
-          title: Target Down
-          type: boolean
         used:
           anyOf:
           - $ref: '#/components/schemas/Used'

@@ -44,7 +44,7 @@ class Served(Mill):
             output = asyncio.run(self.performer.perform(self.claimed()))
         except TaskFailed as error:
             is_down = error.cause is Cause.TARGET_DOWN
-            return self.tell(Outcome.FAILED, cause="exit", target_down=is_down, message=str(error))
+            return self.tell(Outcome.FAILED, cause="target_down" if is_down else "exit", message=str(error))
         self.tell(output=output)
         return output.get("id")
 

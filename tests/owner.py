@@ -145,6 +145,7 @@ class Owner:
         self.signer = OrderSigner(Ed25519PrivateKey.from_private_bytes(bytes(32)))
         self.key = ClaimKey(b"test")
         self.run: RunId = new_run_id(EPOCH, SHARD, self.rng)
+        self._last_seq: int | None = None
         self.heard: dict[type[Body], asyncio.Queue[Any]] = {
             kind: asyncio.Queue() for kind in (Claims, Reports, Logs, Heartbeat)
         }
@@ -167,6 +168,7 @@ class Owner:
             for delivery in deliveries:
                 body = decode(delivery.kind, delivery.body, Claims, Reports, Logs, Heartbeat)
                 if isinstance(body, Heartbeat):
+                    self._last_seq = body.seq
                     self.boot = body.boot
                 self.heard[type(body)].put_nowait(body)
             await flow.settle(deliveries)
@@ -217,7 +219,7 @@ class Owner:
         await self._publish(topology.ORDERS, lane, Orders.KIND, body, signed)
 
     async def answer(self, boot: str | None = None, **parts: Any) -> None:
-        body = Answers(boot=boot or self.boot, **parts)
+        body = Answers(boot=boot or self.boot, **{"heard": self._last_seq, **parts})
         await self._publish(topology.REPORTS, f"answers.{self.worker}", Answers.KIND, encode(body), {})
 
     async def grant(self, claims: Claims, **more: Any) -> None:

@@ -489,7 +489,7 @@ def job(**fields: Any) -> dict[str, Any]:
 def accept(
     rig: Rig, tasks: dict[str, Any], key: str = "rest", *, owner: str = "me", paused: bool = False, **top: Any
 ) -> RunId:
-    """Accept a run as the gateway does, perhaps that of an earlier release: a row in the store, nothing else."""
+    """Accept a run as the gateway does: a row in the store, nothing else."""
     definition = Definition.accepted(compact({"workflow": "w", "tasks": tasks, **top}))
     run = make_run(owner, definition, RunRequest(key=key), now=rig.now, shards=rig.terms.shards, rng=rig.terms.rng)
     run.paused_at = rig.now if paused else None

@@ -21,11 +21,9 @@ from warrener.errors import Cause, TaskFailed
 from warrener.ids import AttemptRef
 from warrener.messages.usage import Asked
 from warrener.targets import attempt_folder, local
-from warrener.targets.processes import boot
 from warrener.targets.record import RecordReader
 from warrener_services.job_submission.whole_logs import WholeLogs
 
-OLD_RUNNER = Path(__file__).parent.parent / "old" / "runner_0_1_0.py"
 WAIT_FOR_GO = "while [ ! -e go ]; do sleep 0.02; done"
 DEADLINE_S = 15.0
 
@@ -286,18 +284,6 @@ class TestCancelled:
 
 
 class TestRecovered:
-    def intent_of_0_1_0(self, worker, assignment):
-        folder = worker.site.attempts / assignment.ref.file_name
-        folder.mkdir(parents=True)
-        worker.run_folder.mkdir(parents=True)
-        argv = [*(f"argv={word}" for word in assignment.order.body["argv"])]
-        spec = [*argv, f"cwd={worker.run_folder}", "keep_bytes=4194304", "grace_s=5.0", "env=PATH=/usr/bin:/bin"]
-        spec.append(f"env=WARRENER_OUTPUT={folder}/output.json")
-        (folder / "spec").write_bytes(b"".join(record.encode() + b"\0" for record in spec))
-        (folder / "note").write_text(worker.performer._note(assignment))
-        (folder / "lease").write_text(f"{assignment.lease_until_s:.3f} {boot()}\n")
-        return folder
-
     async def test_what_the_job_did_to_its_files_is_kept(self, worker):
         await worker.leave(f"echo changed > x; touch done; {WAIT_FOR_GO}; cat x", files={"x": "first"})
         await until((worker.run_folder / "done").exists)
@@ -339,36 +325,6 @@ class TestRecovered:
         for started in await next_life.target.found():
             await next_life.target.end(started, "cancelled")
             await next_life.target.look([started], 30)
-
-    async def test_one_that_a_runner_of_0_1_0_has_is_taken_back(self, worker):
-        """After an upgrade, jobs run under the runners that started them, in folders as these know them."""
-        assignment = worker.assignment(
-            f'echo one; echo two >&2; {WAIT_FOR_GO}; echo 5 > "$WARRENER_OUTPUT"; echo three'
-        )
-        folder = self.intent_of_0_1_0(worker, assignment)
-        runner = await asyncio.create_subprocess_exec(
-            sys.executable, "-I", "-S", str(OLD_RUNNER), str(folder), stdin=asyncio.subprocess.DEVNULL,
-            stdout=asyncio.subprocess.DEVNULL, env={}, start_new_session=True,
-        )  # fmt: skip
-        await until((folder / "command").exists)
-        [left] = await worker.performer.recover()
-        left.log = worker.log
-        left.lease_until_s += 60
-        performing = asyncio.create_task(worker.performer.perform(left))
-        await until(lambda: worker.said == {"stdout": "one\n", "stderr": "two\n"})
-        await worker.performer.extended(left)
-        assert float((folder / "lease").read_text().split()[0]) == pytest.approx(left.lease_until_s, abs=0.01)
-        (worker.run_folder / "go").touch()
-        assert await performing == 5
-        assert worker.said["stdout"] == "one\nthree\n"
-        assert await runner.wait() == 0
-        await worker.performer.forget(left.ref)
-        assert not folder.exists()
-
-    async def test_one_that_0_1_0_has_only_written_down_gives_its_output(self, worker):
-        self.intent_of_0_1_0(worker, worker.assignment('echo 7 > "$WARRENER_OUTPUT"'))
-        [left] = await worker.performer.recover()
-        assert await worker.performer.perform(left) == 7
 
     async def test_another_worker_of_the_site_leaves_it_alone(self, worker):
         await worker.leave("sleep 3")

@@ -57,7 +57,7 @@ def test_a_forged_receipt_does_not_make_a_worker_forget_a_result() -> None:
             await working(owner, performer, life.service.heartbeats._seq)
             report = await owner.report()
             receipt = Receipt(run=report.run, n=report.n, attempt=report.attempt, applied=True)
-            await owner.answer(receipts=[receipt])
+            await owner.answer(receipts=[receipt], heard=None)
             assert await owner.report() == report  # sent again
             assert report.ref in life.spool.entries
             await owner.answer(receipts=[receipt], heard=life.service.heartbeats._seq)

@@ -28,8 +28,8 @@ ODD = (b"", b"null", b"[]", b"{}", b"\xff\xfe", b'{"kind":', b'"x"', b"[" * 3000
 _FORGED = "0" * 32
 _PROVED = {Reports.KIND: "reports", Logs.KIND: "logs"}
 """What bears a token for each of its parts."""
-_SINCE = ("withheld", "limit", "digest", "attributes", "folder", "isolates", "lost", "load")
-"""What the heartbeats of an earlier release do not have."""
+_OPTIONAL = ("withheld", "limit", "digest", "attributes", "folder", "isolates", "lost", "load")
+"""Fields that a heartbeat may leave out."""
 
 Json = dict[str, Any]
 
@@ -54,7 +54,7 @@ class Stranger:
         heard = self._rng.choice(self._heard)
         if heard.kind == Claims.KIND:
             return self._report_of(heard)
-        way = self._rng.choice((self._odd, self._cut, self._unsigned, self._changed, self._of_another_release))
+        way = self._rng.choice((self._odd, self._cut, self._unsigned, self._changed, self._with_other_fields))
         return replace(way(heard), message_id=new_token(self._rng), reply_to=None, mandatory=False)
 
     def _report_of(self, heard: Message) -> Message:
@@ -89,15 +89,15 @@ class Stranger:
 
         return self._rewritten(heard, change)
 
-    def _of_another_release(self, heard: Message) -> Message:
-        """Write what is not signed as another release does: with more fields, or with fewer."""
+    def _with_other_fields(self, heard: Message) -> Message:
+        """Rewrite an unsigned message with more fields, or with fewer."""
 
         def change(body: Json) -> None:
             if self._rng.random() < 0.5 and heard.kind == Heartbeat.KIND:
-                for name in _SINCE:
+                for name in _OPTIONAL:
                     body.pop(name, None)
             else:
-                body["since_the_next_release"] = [{"a": 1}]
+                body["unknown_field"] = [{"a": 1}]
 
         return self._rewritten(heard, change)
 

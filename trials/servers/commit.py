@@ -1,4 +1,4 @@
-"""A commit of this project beside the checkout, with an environment of its own: to measure it, or upgrade from it."""
+"""A commit of this project beside the checkout, with an environment of its own: to measure it."""
 
 from __future__ import annotations
 

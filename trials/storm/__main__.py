@@ -8,7 +8,6 @@ import sys
 import tempfile
 from pathlib import Path
 
-from trials.servers.commit import commit_of, lay_out
 from trials.servers.process import end_with_all_that_was_started
 
 from .campaign import storm_on
@@ -19,10 +18,7 @@ def main() -> int:
     end_with_all_that_was_started()
     folder = Path(tempfile.mkdtemp(prefix="warrener-storm-"))
     folder.chmod(0o755)
-    older = lay_out(commit_of(options.upgrade_from), folder / "older") if options.upgrade_from else None
-    verdict = asyncio.run(
-        storm_on(options.on, folder, kills=options.kills, seed=options.seed, rate=options.rate, older=older)
-    )
+    verdict = asyncio.run(storm_on(options.on, folder, kills=options.kills, seed=options.seed, rate=options.rate))
     print(f"seed {options.seed}; history and logs in {folder}", file=sys.stderr)
     return verdict.say(folder / "history.jsonl")
 
@@ -40,10 +36,6 @@ def _options() -> argparse.Namespace:
     parser.add_argument(
         "--on", choices=("embedded", "fleet"), default="embedded",
         help="`warrener up`, killed as a whole, or one program of each kind over a private RabbitMQ and PostgreSQL",
-    )  # fmt: skip
-    parser.add_argument(
-        "--upgrade-from", metavar="REV",
-        help="begin with the programs of a commit; each is killed, and comes back as the one of this checkout",
     )  # fmt: skip
     return parser.parse_args()
 

@@ -82,14 +82,9 @@ async def watched(
         yield Watched(store, history, Traffic(ways, history, rng), ways)
 
 
-async def storm_on(
-    where: str, folder: Path, *, kills: int, seed: int, rate: float, older: Path | None = None
-) -> Verdict:
-    """Raise a storm on a place below a folder, and judge its history.
-
-    With the checkout of another version, that one is there first, and what is killed comes back as it is here.
-    """
-    place = PLACES[where](folder / where, older=older)
+async def storm_on(where: str, folder: Path, *, kills: int, seed: int, rate: float) -> Verdict:
+    """Raise a storm on a place below a folder, and judge its history."""
+    place = PLACES[where](folder / where)
     await asyncio.to_thread(place.__enter__)
     try:
         ways, strikes, loads = (Random(f"{what} {seed}") for what in ("ways", "strikes", "load"))

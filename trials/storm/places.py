@@ -9,7 +9,6 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Protocol, Self
 
-from trials.servers.commit import python_of
 from trials.servers.process import Process
 from trials.servers.stack import Fleet
 from warrener.settings import Settings
@@ -27,15 +26,10 @@ PACE = {
 
 
 class Place(Protocol):
-    """A deployment whose programs can be killed; all of it blocks. `settings` are those of a client.
-
-    `outdated` are still those of another version, and `again` starts each as it is here. The first target is upgraded
-    first.
-    """
+    """A deployment whose programs can be killed; all of it blocks. `settings` are those of a client."""
 
     settings: Settings
     targets: tuple[str, ...]
-    outdated: list[str]
     logs: Path
 
     def __enter__(self) -> Self: ...
@@ -50,18 +44,13 @@ class Place(Protocol):
 
 
 class FleetPlace:
-    """One program of each kind, over a private RabbitMQ node and PostgreSQL server.
-
-    They begin as those of another checkout, if `older` is its folder.
-    """
+    """One program of each kind, over a private RabbitMQ node and PostgreSQL server."""
 
     app = (sys.executable, "-m", "trials.load.app")
     targets: tuple[str, ...] = ("scheduler", "job_submission", "app", "gateway", "data_staging", "env_setup")
 
-    def __init__(self, folder: Path, pace: Mapping[str, str] = PACE, older: Path | None = None) -> None:
+    def __init__(self, folder: Path, pace: Mapping[str, str] = PACE) -> None:
         self.logs = folder
-        self.outdated = list(self.targets) if older else []
-        self._older = older
         self.fleet = Fleet(folder, settings={**pace, "PYTHONPATH": _ROOT, "WARRENER_STAGE_ROOTS": str(folder)})
 
     def __enter__(self) -> Self:
@@ -69,11 +58,7 @@ class FleetPlace:
         fleet.__enter__()
         self.settings = Settings.read(state=fleet.state, broker=fleet.rabbitmq.url, store=fleet.store_url)
         for name in self.targets:
-            _, *words = command = self.app if name == "app" else (sys.executable, "-m", f"warrener_services.{name}")
-            if self._older:
-                fleet.run(name, [python_of(self._older), *words])
-            else:
-                fleet.run(name, command)
+            fleet.run(name, self.app if name == "app" else (sys.executable, "-m", f"warrener_services.{name}"))
         return self
 
     def __exit__(self, *exc_info: object) -> None:
@@ -83,11 +68,7 @@ class FleetPlace:
         self.fleet.kill(name)
 
     def again(self, name: str) -> None:
-        if name not in self.outdated:
-            self.fleet.again(name)
-            return
-        self.outdated.remove(name)
-        self.fleet.run(name, [sys.executable, *self.fleet.command(name)[1:]])
+        self.fleet.again(name)
 
 
 class EmbeddedPlace:
@@ -95,10 +76,8 @@ class EmbeddedPlace:
 
     targets: tuple[str, ...] = ("up",)
 
-    def __init__(self, folder: Path, pace: Mapping[str, str] = PACE, older: Path | None = None) -> None:
+    def __init__(self, folder: Path, pace: Mapping[str, str] = PACE) -> None:
         self.logs = folder
-        self.outdated = list(self.targets) if older else []
-        self._older = older
         self._state = folder / "state"
         self._environment = {**pace, "PYTHONPATH": _ROOT, "WARRENER_STAGE_ROOTS": str(folder)}
         self._process: Process | None = None
@@ -106,10 +85,7 @@ class EmbeddedPlace:
     def __enter__(self) -> Self:
         self._state.mkdir(parents=True)
         self.settings = Settings.read(state=self._state, broker="memory://", store="")
-        if self._older:
-            self._start(python_of(self._older))
-        else:
-            self._start(sys.executable)
+        self._start()
         return self
 
     def __exit__(self, *exc_info: object) -> None:
@@ -123,11 +99,10 @@ class EmbeddedPlace:
             self._process.reap()
 
     def again(self, name: str) -> None:  # noqa: ARG002 - there is only one
-        self.outdated.clear()
-        self._start(sys.executable)
+        self._start()
 
-    def _start(self, python: str, **settings: str) -> None:
-        command = [python, "-m", "warrener_services.cli", "up", "--verbose", "--app", "trials.load.app"]
+    def _start(self, **settings: str) -> None:
+        command = [sys.executable, "-m", "warrener_services.cli", "up", "--verbose", "--app", "trials.load.app"]
         command += ["--state", str(self._state)]
         environment = {**self._environment, **settings}
         self._process = Process.start("up", command, log=self.logs / "up.log", env=environment)

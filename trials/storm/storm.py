@@ -21,13 +21,9 @@ NEW_WORK_WITHIN_S = 30.0
 BEGUN_WITHIN_S = 120.0
 """How long to wait for the first work of all: seven programs and two servers start at once."""
 
-BEFORE_UPGRADE_S = 10.0
-"""How long an older version works before the first of its programs is replaced: it has runs and jobs in hand then."""
 
 RESTART = "restart to new work, s"
 
-_LASTING_S = 30.0
-"""A job that an older worker has begun runs all through the migrations."""
 
 _PROBES = {"app": "calls", "data_staging": "whole", "env_setup": "whole"}
 _WAYS = {"gateway": "gateway"}
@@ -50,14 +46,10 @@ class Storm(Trials):
         """Kill so many times; gives up when new work does not start any more."""
         if await self.first_start(lambda _line: True, 0.0, within_s=BEGUN_WITHIN_S) is None:
             raise SystemExit(f"nothing started within {BEGUN_WITHIN_S:g} s; see the logs in {self.place.logs}")
-        if self.place.outdated:
-            await self.traffic.one(Load(self.history.path, Random(0), name="lasting").one("jobs", _LASTING_S))
-            await asyncio.sleep(BEFORE_UPGRADE_S)
         probes = Load(self.history.path, self.rng, name="probe")
         for _ in range(kills):
             await asyncio.sleep(self.rng.uniform(*self.calm_s))
-            first = self.place.outdated and not self.number  # the scheduler: it brings the tables up to date
-            name = self.place.targets[0] if first else self.rng.choice(self.place.targets)
+            name = self.rng.choice(self.place.targets)
             trial = self.begins("kill", name)
             took_s = await self._strike(name, probes)
             self.figure(RESTART, took_s, target=name)

@@ -226,8 +226,7 @@ class Client(Calling, DeploymentQuestions, Pages):
         `alone`: no tasks that follow. `cancel`: the present attempts of these tasks are cancelled first. `workflow`: a
         mended definition; tasks that it changes run again, too. `fresh_items`: maps find their items anew.
         """
-        more: dict[str, Json] = {"tasks": list(tasks), "alone": alone, "cancel": cancel}
-        more |= {"fresh_items": True} if fresh_items else {}  # an older gateway refuses the word
+        more: dict[str, Json] = {"tasks": list(tasks), "alone": alone, "cancel": cancel, "fresh_items": fresh_items}
         if workflow is not None:
             more["workflow"] = requests.definition_of(workflow)
         return answers.read(Intervened, self._ask(requests.intervene("rerun", run, reason, **more)))

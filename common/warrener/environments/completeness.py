@@ -98,7 +98,7 @@ def _time_of(path: str) -> int:
 
 
 def _damage(folder: Path) -> str:
-    """Compare with the list. Added files are no damage; an environment of an old version has no list."""
+    """Compare with the list. Added files are no damage; without a readable list, no damage is known."""
     try:
         listed = read_regular(folder / _FILES, _FILES_BYTES).split(b"\0")[:-1]
     except OSError:

@@ -11,12 +11,12 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from warrener.environments.completeness import is_published, locked_now, withdraw
+from warrener.environments.completeness import locked_now, withdraw
 from warrener.files.regular import append_regular, entered
 from warrener.ids import RunId
 
 UNMARKED = RunId("0" * 16)
-"""Stands for the unknown runs of an environment from an earlier version, which did not mark uses."""
+"""Stands for the unknown runs of an environment whose marks are missing."""
 
 
 def uses_folder(folder: Path) -> Path:
@@ -27,8 +27,6 @@ def uses_folder(folder: Path) -> Path:
 def mark_use(folder: Path, run: RunId) -> None:
     """Note that a run uses an environment from now on; raises OSError."""
     uses = uses_folder(folder)
-    if run != UNMARKED and is_published(folder) and not uses.exists():
-        mark_use(folder, UNMARKED)
     uses.mkdir(parents=True, exist_ok=True)
     with entered(uses) as inside:
         mark = append_regular(run, folder=inside)

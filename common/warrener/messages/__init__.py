@@ -1,8 +1,8 @@
 """Messages: each has a versioned kind, and is checked on entry.
 
 A body is JSON. Its kind travels twice: in the AMQP property `type`, for routing, and as `kind` in the body, which
-decides. A reader ignores fields it does not know, so programs can be upgraded one at a time; a change that an old
-reader must not ignore gets a new number. `decode` is the only way in, `encode` the only way out.
+decides. A reader ignores fields it does not know. After the first release, a change that an old reader must not
+ignore gets a new number. `decode` is the only way in, `encode` the only way out.
 
 Batches are the rule: one message carries many submissions, orders, claims, answers or reports.
 

@@ -88,8 +88,7 @@ class Attributes(Part):
     @property
     def digest(self) -> str:
         """Return 40 bits of a hash: equal attributes have equal ones."""
-        later = None if self.warrener else {"gpu_model", "gpu_memory_mib", "disk_mib", "warrener", "build"}
-        text = json.dumps(self.model_dump(exclude=later), sort_keys=True).encode()  # earlier releases lack these
+        text = json.dumps(self.model_dump(), sort_keys=True).encode()
         return base64.b32encode(hashlib.blake2b(text, digest_size=5).digest()).decode().lower()
 
 

@@ -61,12 +61,6 @@ class Report(AttemptPart):
     seconds: Seconds = 0.0
     blames_host: bool = False
     """Whether the worker blames its host for a failure: the disk is full, no process can be started."""
-    part: Literal["before", "after"] | None = None
-    """The part of the attempt that failed. `cause` is `exit` then: schedulers of an earlier release know no other."""
-    out_of_memory: bool = False
-    """Whether `exit` is really `oom`, a cause that schedulers of an earlier release would not read."""
-    target_down: bool = False
-    """The same for `target_down`."""
     used: Used | None = None
     progress: Progress | None = None
     begun: bool = True

@@ -78,8 +78,8 @@ def control(who: str, *topics: str) -> Queue:
 
 
 def control_of_worker(worker: str, boot: str) -> Queue:
-    """Return the control queue of one life of a worker. Only earlier schedulers send looks by a topic."""
-    return control(f"{worker}.{boot}", "rollcall", "whole", f"look.{worker}")
+    """Return the control queue of one life of a worker."""
+    return control(f"{worker}.{boot}", "rollcall", "whole")
 
 
 def events(who: str, *topics: str) -> Queue:

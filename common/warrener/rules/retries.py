@@ -221,8 +221,6 @@ APART = {
     **dict.fromkeys(("template", "refused", "cancelled", "poison"), _NEVER),
 }
 """Causes that do not count against `retry`, each with the reason why nobody may name it."""
-_ONCE_TAKEN = frozenset(APART) & frozenset(Cause) - {Cause.TARGET_DOWN}
-"""Earlier releases took these names. The runs that were accepted with them go on as they were."""
 
 _EXIT = re.compile(r"exit:([1-9]\d{0,2})")
 _LARGEST_EXIT = 255
@@ -234,7 +232,7 @@ _MOST_CHANGED_BYTES = 16 * 1024
 def _cause(value: Any) -> str:
     """Read a cause of `on` or `not_on`; raises ValueError."""
     name = value if isinstance(value, str) else ""
-    if name in COUNTED or name in _ONCE_TAKEN or ((code := _EXIT.fullmatch(name)) and int(code[1]) <= _LARGEST_EXIT):
+    if name in COUNTED or ((code := _EXIT.fullmatch(name)) and int(code[1]) <= _LARGEST_EXIT):
         return name
     if name in APART:
         raise ValueError(f"'{value}' {APART[value]}")

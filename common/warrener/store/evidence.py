@@ -14,7 +14,7 @@ from warrener.ids import DEFAULT_PROJECT, RunId, TaskRef
 class LogPiece:
     """A piece of what an attempt printed on a stream, from an offset in characters.
 
-    `at` is the offset in both streams together, in the order in which they were read; workers of 0.1.0 leave it out.
+    `at` is the offset in both streams together, in the order in which they were read; a worker may leave it out.
     """
 
     run: RunId

@@ -60,7 +60,7 @@ class TaskRow:
     joined: int | None = None
     excused: bool | None = None
     parent: int | None = None
-    owner: str | None = None
+    owner: str = ""
     message: str | None = None
     output: str | None = None
     limits: str = field(default="", init=False)

@@ -33,7 +33,7 @@ from warrener.stores.postgresql import PostgreSQL
 from warrener.stores.sqlite import SQLite
 from warrener.stores.tables import deployment, incarnations, shards
 from warrener.stores.transaction import transaction_on
-from warrener.stores.urls import read_url, refuse_misplaced
+from warrener.stores.urls import read_url
 
 
 class SqlStore(Closing):
@@ -101,7 +101,6 @@ def open_store(url: str) -> SqlStore:
     parsed = read_url(url)
     if parsed.get_backend_name() == "sqlite":
         path = Path(parsed.database or "")
-        refuse_misplaced(path)
         return SqlStore(SQLite(path))
     return SqlStore(PostgreSQL(parsed))
 

@@ -286,7 +286,7 @@ tasks = Table(
     Column("excused", Boolean),  # whether the run may succeed although this task failed
     Column("parent", Integer),  # the number of its map, if it is an item
     Column("changed", BigInteger),  # the change number of its last write; the database gives it
-    Column("owner", Text),  # that of its run; none in tasks of earlier releases
+    Column("owner", Text, nullable=False),  # that of its run
     PrimaryKeyConstraint("run", "n"),
     _partial("tasks_ready", IS_READY, "shard", "lane", *Turn._fields),
     _partial("tasks_ageing", text("state = 'ready' AND level > 0 AND priority + level > 7"), text(AGEING)),

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
-from pathlib import Path
-
 from sqlalchemy import URL, make_url
 from sqlalchemy.exc import (
     ArgumentError,
@@ -16,7 +13,6 @@ from warrener.values.logins import is_cut_short
 _FILE = "sqlite:///"
 _PARAMETERS = {"sslmode", "sslrootcert", "sslcert", "sslkey", "sslcrl"}
 """Options of PostgreSQL's own URLs that are passed on; its client programs, which make backups, know them too."""
-_SQLITE = b"SQLite format 3\0"
 
 
 def read_url(text: str) -> URL:
@@ -49,26 +45,3 @@ def _refuse_unknown(url: URL) -> None:
             f"WARRENER_STORE has no parameter {unknown[0][:40]!r}; for an encrypted connection end it with"
             " ?sslmode=verify-full&sslrootcert=/path/to/ca.crt"
         )
-
-
-def refuse_misplaced(path: Path) -> None:
-    """Raise InvalidSettings if the database of this path lies where earlier versions put it.
-
-    They took `?` for the end of the path, so that `st?run=1/warrener.db` was the file `st`.
-    """
-    cut, mark, _ = str(path).partition("?")
-    if mark and not path.exists() and _is_database(Path(cut)):
-        parts = [part for part in ("", "-wal") if Path(cut + part).exists()]
-        moves = " && ".join(f"mv {shlex.quote(cut + part)} {shlex.quote(f'{path}{part}')}" for part in parts)
-        raise InvalidSettings(
-            f"the database of {path.parent} lies in {cut}, where an earlier version of Warrener put it; stop whatever"
-            f" uses it, then run: {moves}"
-        )
-
-
-def _is_database(path: Path) -> bool:
-    try:
-        with path.open("rb") as file:
-            return file.read(len(_SQLITE)) == _SQLITE
-    except OSError:
-        return False

@@ -63,7 +63,7 @@ def record_intent(
     makes after the end, if any. Without `sync`, the files are on disk only after `bring_to_disk`. Raises Fenced if
     another worker is the `keeper`. An earlier intent that no runner has taken is written anew, without the job's files.
     """
-    output = _own_output(folder)
+    output = output_of(folder)
     said = _spec(with_state(job), output, groups) + as_records([*_looks(heeds_s, news, keeper), f"note={note}"])
     if folder.exists():
         if not has_runner(folder):  # the earlier intent may be damaged
@@ -124,14 +124,9 @@ def bring_to_disk(folders: Sequence[Path]) -> None:
         os.fsync(above)
 
 
-def _own_output(folder: Path) -> Path:
-    return folder.parent.with_name("out") / folder.name / _OUTPUT
-
-
 def output_of(folder: Path) -> Path:
-    """Return the folder for the job's output; jobs of Warrener 0.1.0 use the attempt's own folder, until 0.3."""
-    output = _own_output(folder)
-    return output if output.parent.is_dir() else folder / _OUTPUT
+    """Return the file for the output of an attempt's job."""
+    return folder.parent.with_name("out") / folder.name / _OUTPUT
 
 
 def _spec(job: Job, output: Path, groups: Sequence[Path]) -> bytes:
@@ -207,14 +202,8 @@ def _found(ref: AttemptRef, folder: Path) -> Started:
 
 
 def _read_note(folder: Path) -> bytes:
-    """Return the last record of the spec; attempts of Warrener 0.1.0 have a file for it, until 0.3."""
-    old = _read(folder, "note", _NOTE_BYTES)
-    return (_read(folder, "spec", _NOTE_BYTES) or b"").rpartition(b"\0note=")[2].rstrip(b"\0") if old is None else old
-
-
-def is_old(folder: Path) -> bool:
-    """Tell whether a runner of Warrener 0.1.0 has the attempt; to go with 0.3."""
-    return (folder / "stdout").exists() and not (folder / "printed.0").exists()
+    """Return the last record of the spec."""
+    return (_read(folder, "spec", _NOTE_BYTES) or b"").rpartition(b"\0note=")[2].rstrip(b"\0")
 
 
 def _read_lease(folder: Path) -> float:
@@ -316,7 +305,7 @@ def _read_parts(parts: object) -> tuple[PartEnd, ...]:
 
 
 def _read_used(end: dict[str, Any]) -> Used | None:
-    """Read what a job has used; None from a runner of an earlier release."""
+    """Read what a job has used; None if the record is missing or damaged."""
     cpu_s = end.get("cpu_s")
     memory, read, written = sizes = [end.get(name) for name in ("memory_bytes", "read_bytes", "written_bytes")]
     if not isinstance(cpu_s, int | float) or not 0 <= cpu_s < _LONGEST_S:
@@ -352,7 +341,7 @@ def read_output(folder: Path, most: int) -> bytes | None:
 def read_progress(folder: Path) -> str:
     """Return the last whole line of the job's own file about its progress; empty if there is none, or a longer one."""
     try:
-        with entered(_own_output(folder).parent) as inside, open_regular(_PROGRESS, folder=inside) as file:
+        with entered(output_of(folder).parent) as inside, open_regular(_PROGRESS, folder=inside) as file:
             start = file.seek(max(0, file.seek(0, os.SEEK_END) - _PROGRESS_BYTES))
             lines = file.read(_PROGRESS_BYTES).split(b"\n")[1 if start else 0 : -1]  # without those that are cut
     except OSError:
@@ -370,8 +359,7 @@ def last_sign(folder: Path) -> int:
 
 def _end_leftovers(folder: Path, process: Process) -> None:
     """End the processes that a dead runner has left of its command."""
-    outputs = (_own_output(folder), folder / _OUTPUT)
-    end_leftovers(process, {b"WARRENER_OUTPUT=" + os.fsencode(output) for output in outputs})
+    end_leftovers(process, {b"WARRENER_OUTPUT=" + os.fsencode(output_of(folder))})
 
 
 def _is_full(folder: Path) -> bool:
@@ -406,7 +394,7 @@ def remove(folder: Path) -> None:
     gone = folder.with_name(f".old-{folder.name}-{os.getpid()}")
     with contextlib.suppress(FileNotFoundError):
         folder.rename(gone)
-    for left in (gone, _own_output(folder).parent):
+    for left in (gone, output_of(folder).parent):
         try:
             _remove_files(left)
         except OSError:

@@ -33,7 +33,7 @@ from warrener.targets.control_groups import ControlGroups
 from warrener.targets.keepers import AGAIN_S, KeeperFolder
 from warrener.targets.processes import NOBODY, Process, lives, readable, tell
 from warrener.targets.processes import ended as process_ended
-from warrener.targets.record import OldRecordReader, RecordReader
+from warrener.targets.record import RecordReader
 from warrener.targets.starter import Starter
 
 STARTING_AT_ONCE = 50
@@ -65,7 +65,6 @@ class LocalTarget:
         self._ends: dict[AttemptRef, _End] = {}
         self._kills: dict[AttemptRef, asyncio.TimerHandle] = {}
         """The timers that kill runners which do not end their jobs."""
-        self._old: set[AttemptRef] = set()
         self._starter = Starter(self._attempts)
         self._turns = asyncio.Semaphore(STARTING_AT_ONCE)
         self._writing = ThreadPoolExecutor(WRITING_AT_ONCE, "intents")
@@ -108,7 +107,7 @@ class LocalTarget:
         return {ref: _state(end) for ref, end in ends.items()}
 
     def recorded(self, job: Started) -> Recorded:
-        return (OldRecordReader if job.ref in self._old else RecordReader)(self.folder_of(job.ref))
+        return RecordReader(self.folder_of(job.ref))
 
     async def extend(self, job: Started, lease_until_s: float) -> None:
         try:
@@ -150,9 +149,7 @@ class LocalTarget:
             self._groups.remove(folder.name)
 
     def _found(self) -> list[Started]:
-        found = list(disk.attempts_in(self._attempts))
-        self._old = {job.ref for job in found if disk.is_old(self.folder_of(job.ref))}
-        return found
+        return list(disk.attempts_in(self._attempts))
 
     async def _end(self, ref: AttemptRef) -> _End | None:
         """Return the wait for the end of a job; None if it was never started."""

@@ -131,36 +131,6 @@ class RecordReader:
         return pieces
 
 
-class OldRecordReader:
-    """Reads the output that runners of Warrener 0.1.0 keep: a file for each stream. To go with 0.3."""
-
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
-        self._offsets = dict.fromkeys(_STREAMS, 0)
-
-    def read(self, most: int) -> Sequence[Piece]:
-        pieces: list[Piece] = []
-        for stream in _STREAMS:
-            with contextlib.suppress(OSError), entered(self._folder) as folder:
-                with open_regular(stream, folder=folder) as file:
-                    file.seek(self._offsets[stream])
-                    data = file.read(most)
-                self._offsets[stream] += len(data)
-                most -= len(data)
-                if data:
-                    pieces.append(Piece(stream, data))
-        return pieces
-
-    def skip(self, all_but: int) -> None:
-        """Leave nothing out: those runners kept 8 MiB at most."""
-
-    def output(self, most: int) -> bytes | None:
-        return read_output(self._folder, most)
-
-    def progress(self) -> str:
-        return ""
-
-
 def _size(folder: int, number: int) -> int:
     return os.stat(f"printed.{number}", dir_fd=folder, follow_symlinks=False).st_size
 

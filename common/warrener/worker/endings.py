@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import json
 import traceback
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from itertools import dropwhile
 from pathlib import Path
 from typing import NamedTuple
@@ -36,15 +36,6 @@ _HOST_IS_OUT_OF = frozenset(
 """Errors that a host has, whatever work it does."""
 
 
-_SENT_AS_EXIT: Mapping[Cause | None, dict[str, Json]] = {
-    Cause.BEFORE: {"part": "before"},
-    Cause.AFTER: {"part": "after"},
-    Cause.OOM: {"out_of_memory": True},
-    Cause.TARGET_DOWN: {"target_down": True},
-}
-"""Causes that schedulers of an earlier release cannot read, and what says them beside `exit`."""
-
-
 class Ending(NamedTuple):
     """The end of an attempt, before its report has a token."""
 
@@ -66,8 +57,6 @@ class Ending(NamedTuple):
             message=self.message, output=self.output, exit_code=self.exit_code, seconds=self.seconds,
             blames_host=self.blames_host,
         )  # fmt: skip
-        if (more := _SENT_AS_EXIT.get(self.cause)) is not None:
-            report = report.model_copy(update={"cause": Cause.EXIT, **more})
         if self.used is None and self.progress is None:
             return report
         return report.model_copy(update={"used": self.used, "progress": self.progress})

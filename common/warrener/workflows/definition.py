@@ -34,7 +34,7 @@ from warrener.workflows.data.consumers import read_trigger
 from warrener.workflows.data.links import own_loops
 from warrener.workflows.data.reading import packed_data
 from warrener.workflows.fields import workflow as fields
-from warrener.workflows.fields.outdated import outdated
+from warrener.workflows.fields.date_formats import constant_date_formats
 from warrener.workflows.fields.params import Param, fill_params
 from warrener.workflows.fields.policy import Policy
 from warrener.workflows.fields.task_fields import WrittenTask, family_of
@@ -149,7 +149,7 @@ class Definition:
 
     @classmethod
     def accepted(cls, text: str) -> Definition:
-        """Read a definition of the store, which may have words that earlier releases took and this one refuses."""
+        """Read a stored definition, without repeating the expensive checks that it passed when it was submitted."""
         return (
             _read_accepted(text)
             if len(text) <= _CACHED_TEXT
@@ -171,7 +171,7 @@ class Definition:
 
         `work` is one budget for the constant templates of the definition and of all its sub-workflows.
         """
-        problems: list[Problem] = [] if accepted else list(outdated(definition))
+        problems: list[Problem] = []
         inner, told = definition.get("workflows") or {}, list[str]()
         children: Mapping[str, Definition]
         if known is None:
@@ -183,6 +183,7 @@ class Definition:
         workflow = fields.read(definition, problems)
         tasks = _parse_tasks(workflow, problems, children, inner if isinstance(inner, dict) else ()) if workflow else ()
         if not accepted:
+            problems.extend(constant_date_formats(definition))
             try_fixed(tasks, work, problems)
             _check_starts(definition, None if told else workflow, problems, is_inner=known is not None)
         problems.extend(_inner_concurrency(children))

@@ -36,9 +36,7 @@ def ends_of(
     TaskFailed(TEMPLATE) if the outputs of a map are too long together. `work` has the cost afterwards.
     """
     work = work or Effort()
-    numbers = packed.get("ends")
-    if numbers is None:  # written by an earlier version
-        numbers = tx.tasks.numbers_by_name(run, packed["outputs"])
+    numbers = packed["ends"]
     refs = {name: TaskRef(run, n) for name, n in numbers.items()}
     found = tx.tasks.ends([ref for ref in refs.values() if ref not in fresh])
     found |= {ref: (fresh[ref].state, fresh[ref].output) for ref in refs.values() if ref in fresh}

@@ -76,16 +76,16 @@ def planned_candidate(task: TaskPlan, run: RunRow) -> Candidate:
     return candidate_of(task.policy, need_of(task.weight, task.section), site_in(task.lane) or None, belongs)
 
 
-def belonging(task_class: str, owner: str | None, project: str) -> frozenset[str]:
+def belonging(task_class: str, owner: str, project: str) -> frozenset[str]:
     """Return the words by which a worker can be dedicated to a task."""
     return frozenset((f"class={task_class}", f"owner={owner}", f"project={project}"))
 
 
-def names_of_task(row: TaskRow, owner: str = "") -> list[tuple[str, str]]:
-    """Return the names by which a task can be paused; `owner`: that of its run, if the row has none."""
+def names_of_task(row: TaskRow) -> list[tuple[str, str]]:
+    """Return the names by which a task can be paused."""
     return [
         ("workflow", row.workflow), ("class", policy_of(row.policy).task_class), ("kind", row.kind),
-        ("owner", row.owner or owner), ("project", row.project), *(("limit", use.name) for use in uses_of(row.limits)),
+        ("owner", row.owner), ("project", row.project), *(("limit", use.name) for use in uses_of(row.limits)),
     ]  # fmt: skip
 
 

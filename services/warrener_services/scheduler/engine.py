@@ -12,7 +12,6 @@ from warrener.broker import Delivery, Message
 from warrener.clock import APART
 from warrener.errors import InvalidMessage, in_short
 from warrener.ids import RunId, RunKey, shard_of
-from warrener.kinds import Kind
 from warrener.messages.heartbeats import MISSED_AFTER, Heartbeat
 from warrener.messages.hints import Members, Wake
 from warrener.messages.logs import Logs
@@ -25,7 +24,6 @@ from warrener.store.tasks import TaskChange, TaskRow
 from warrener_services.scheduler.acts.heartbeats import ask_for_attributes
 from warrener_services.scheduler.acts.placing.concurrency import admit_next
 from warrener_services.scheduler.tick.admin_files import read_scheduling_file
-from warrener_services.scheduler.tick.profiles import first_profile
 
 from .acts.claims import on_claims, settle_early
 from .acts.deliveries import parked, read_new
@@ -129,8 +127,6 @@ class Engine:
             paused=set(tx.runs.paused(epochs)),
         )
         for row in sound(self.book, tx.tasks.in_flight(epochs), now):
-            if not row.profile and row.kind == Kind.JOB:  # an earlier release has not counted its resources
-                row.profile = first_profile(self.book, row)
             self.book.enter(row)
             if row.state in HELD or (row.state is State.CANCELLING and row.boot is not None):
                 self.book.leases[row.ref] = now + self._terms.lease_of(row) + LEASE_MARGIN

@@ -154,8 +154,6 @@ async def test_a_run_that_is_leaving_comes_back_whole_and_stays(store: Store) ->
     rows = await store.read(lambda tx: tx.past.find(1, NOW, 500))
     await store.transact(lambda tx: tx.past.drop(rows[:2], NOW))
     archived = [{"table": row.table, **row.fields} for row in rows]
-    for row in archived:
-        row.pop("project", None)  # archives of 0.1.0 do not tell it
     assert await store.transact(lambda tx: tx.past.bring_back(run.id, archived, NOW))
     assert len(await store.read(lambda tx: tx.tasks.of_run(run.id))) == 3
     assert await store.read(lambda tx: tx.past.find(1, NOW, 500)) == []

@@ -161,11 +161,11 @@ def test_a_call_cannot_outlast_a_cancel_as_the_job_of_a_framework(mill: Mill) ->
 
 def test_an_open_circuit_lets_one_probe_through_and_costs_no_retry(mill: Mill) -> None:
     runs, probes = [mill.begin({"a": call()}) for _ in range(5)], []
-    mill.end(cause="exit", target_down=True, message="503")
+    mill.end(cause="target_down", message="503")
     for second in range(1, 45):
         mill.later()
         probes += [second] * len(mill.flying())
-        mill.end(cause="exit", target_down=True, message="503")
+        mill.end(cause="target_down", message="503")
     assert probes == [6, 16, 36]
     assert "blocked: framework:demo down since 2026-03-01 12:00:00 UTC (503), next try 12:01:15" in mill.why(runs[0])
     for seconds in (31, 1, 1):
@@ -178,7 +178,7 @@ def test_an_open_circuit_lets_one_probe_through_and_costs_no_retry(mill: Mill) -
 def test_a_task_that_alone_has_faults_fails_in_the_end(mill: Mill) -> None:
     run = mill.begin({"a": call()})
     for _ in range(10):
-        mill.end(run, cause="exit", target_down=True)
+        mill.end(run, cause="target_down")
         mill.end(mill.begin({"a": call()}))
         mill.later(seconds=2)
     assert (mill.task(run).state, mill.task(run).cause) == ("failed", "target_down")

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import os
-import shutil
-import sqlite3
 from pathlib import Path
 
 import pytest
 
-from warrener.errors import GossipUnavailable, InvalidSettings
+from warrener.errors import GossipUnavailable
 from warrener.gossips import open_gossip
 from warrener.settings import Settings
 from warrener.stores import open_store
@@ -28,22 +26,6 @@ async def test_each_folder_has_a_database_of_its_own(tmp_path: Path) -> None:
         await store.close()
         assert (state / "warrener.db").is_file()
     assert {os.fsencode(path.name) for path in tmp_path.iterdir()} == set(NAMES)
-
-
-async def test_a_database_that_an_earlier_version_put_beside_its_folder_is_named(tmp_path: Path) -> None:
-    state = tmp_path / "st?run=1"
-    state.mkdir()
-    url = Settings(state=state).store_url
-    (tmp_path / "st").write_text("something else")
-    await open_store(url).close()
-    (tmp_path / "st").unlink()
-    connection = sqlite3.connect(tmp_path / "st")
-    connection.execute("CREATE TABLE one (n)")
-    connection.close()
-    with pytest.raises(InvalidSettings, match=f"lies in {tmp_path}/st,.* mv {tmp_path}/st '{tmp_path}/st.run=1/warr"):
-        open_store(url)
-    shutil.move(tmp_path / "st", state / "warrener.db")
-    await open_store(url).close()
 
 
 @pytest.mark.parametrize("name", NAMES)

@@ -216,15 +216,6 @@ def test_an_environment_without_marks_stays_for_a_week_from_the_first_look(
     assert look(site, Store())[1].unneeded_s == pytest.approx(8 * DAY, abs=600)
 
 
-def test_an_environment_of_an_earlier_version_stays_for_a_week_although_the_marked_run_is_over(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    mark_use(environment(site), SUCCEEDED)
-    assert look(site, Store())[1].unneeded_s is None
-    later(monkeypatch, 8 * DAY)
-    assert look(site, Store())[1].unneeded_s is not None
-
-
 def test_marks_of_uses_that_tell_nothing_go(site: Site) -> None:
     last = RunId("t" * 16)
     folder = environment(site, SUCCEEDED, last, UNKNOWN, FAILED, RUNNING)

@@ -126,12 +126,6 @@ def test_a_mistyped_cause_is_told_the_nearest_and_all_others():
         Retry.model_validate({"on": ["exti"]})
 
 
-def test_the_policy_of_a_run_that_an_earlier_release_accepted_is_read_and_kept():
-    retry = Retry.model_validate_json('{"count":3,"on":["lost","exit"]}')
-    assert retry.covers("lost")
-    assert retry.covers("exit", 1)
-
-
 GROWING = st.floats(1.001, 100).map(lambda factor: f"{factor:.3f}x")
 
 

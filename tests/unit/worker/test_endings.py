@@ -13,7 +13,7 @@ from warrener.errors import Cause, TaskFailed
 from warrener.messages.reports import Outcome, Reports
 from warrener.messages.usage import Asked, Progress, Used
 from warrener.messages.wire import decode, encode
-from warrener.worker.endings import MAX_MESSAGE, Ending, failed, failed_by, measured, succeeded, with_exits
+from warrener.worker.endings import MAX_MESSAGE, Ending, failed_by, measured, succeeded, with_exits
 
 
 def travelled(ending: Ending) -> Any:
@@ -24,9 +24,9 @@ def travelled(ending: Ending) -> Any:
     return decode(Reports.KIND, raw, Reports).reports[0]
 
 
-def test_the_part_that_failed_travels_with_a_cause_that_earlier_releases_read() -> None:
+def test_the_part_that_failed_is_the_cause_of_the_report() -> None:
     report = travelled(failed_by(TaskFailed(Cause.AFTER, "no", exit_code=4), 1.0))
-    assert (report.cause, report.part, report.exit_code) == (Cause.EXIT, "after", 4)
+    assert (report.cause, report.exit_code) == (Cause.AFTER, 4)
 
 
 def test_the_exits_of_the_parts_are_told_in_any_case() -> None:
@@ -120,12 +120,6 @@ def test_a_traceback_begins_with_the_function_and_names_what_it_came_from() -> N
     assert (first, second) == ("ValueError: no size", "caused by KeyError: 'size'")
     assert where.strip().startswith("File ")
     assert "^^^" not in failed_by(caught.value, 1.0).message
-
-
-def test_schedulers_of_an_earlier_release_can_read_that_memory_ran_out() -> None:
-    """They know no cause `oom`, and would put the whole message aside."""
-    report = travelled(failed(Cause.OOM, "its memory was full", 1.0, 137))
-    assert (report.cause, report.out_of_memory) == (Cause.EXIT, True)
 
 
 def test_what_was_used_travels_with_the_ending() -> None:

@@ -727,7 +727,6 @@ def test_a_section_that_no_attempt_could_have_is_refused_at_submission():
 def test_a_template_that_no_run_could_use_is_found_without_a_run(template):
     task = {"job": {"argv": ["a"], "env": {"F": template}}, "repeat": {"max": 2}}
     assert only_problem({"t": task}).startswith("tasks.t.job.env.F: expected text, got a ")
-    assert Definition.accepted(json.dumps(workflow({"t": task}))), "an earlier release took it"
 
 
 @pytest.mark.parametrize(

@@ -82,14 +82,14 @@ def test_a_likely_mistake_is_warned_of(schedule: Any, says: str) -> None:
     assert says in warning
 
 
-def test_a_constant_format_of_date_is_refused_only_in_new_definitions() -> None:
+def test_a_constant_format_of_date_is_refused() -> None:
     def saying(text: str) -> str:
         return compact({"workflow": "w", "tasks": {"a": {"job": {"argv": ["echo", text]}}}})
 
     constant = saying("in {{ '2026-01-01' | date('YYYY') | lower }}")
     with pytest.raises(InvalidWorkflow, match=r"tasks.a.job.argv\[1\]: date\('YYYY'\) would give"):
         Definition.read(constant)
-    assert Definition.accepted(constant).name == Definition.read(saying("x | date('Y')")).name
+    assert Definition.read(saying("x | date('Y')")).name
 
 
 def test_a_constant_format_of_date_is_refused_in_a_bare_expression() -> None:

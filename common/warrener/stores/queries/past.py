@@ -24,7 +24,7 @@ from sqlalchemy import (
 from sqlalchemy.dialects import postgresql, sqlite
 
 from warrener.errors import Refused
-from warrener.ids import DEFAULT_PROJECT, RunId, RunKey, shard_of
+from warrener.ids import RunId, RunKey, shard_of
 from warrener.runs import FINAL
 from warrener.states import FINAL as OVER
 from warrener.store.past import PastRow
@@ -261,8 +261,6 @@ def _by_table(run: RunId, rows: Sequence[Mapping[str, Any]]) -> dict[str, list[d
 def _value(column: Column[Any], value: Any) -> Any:
     if column is tasks.c.changed:
         return None  # the number may be of another database, and ahead of ours
-    if value is None and column.name == "project":
-        return DEFAULT_PROJECT  # archives of 0.1.0 leave it out
     if value is None:
         if not column.nullable and not column.autoincrement:
             raise ValueError(f"{column.name} is missing")

@@ -66,7 +66,6 @@ class Heartbeats:
         self._seq = life.rng.randrange(FIRST_NUMBERS)  # random, so that no stranger can guess it
         self._named = 0
         """How many heartbeats have named the earlier lives."""
-        self._proved = False
         self._sent_s: dict[int, float] = {}
         self._last_s = float("-inf")
         self._due_now = False
@@ -88,16 +87,8 @@ class Heartbeats:
             self._leases.extend(extension, sent_s)
 
     def believes(self, answers: Answers) -> bool:
-        """Tell whether a scheduler sent an answer: only schedulers hear our heartbeats, and repeat a number.
-
-        Schedulers of an earlier release prove their extensions only; the rest of their words is believed until another
-        scheduler has proved its own.
-        """
-        if answers.heard in self._sent_s:
-            self._proved = True
-        elif self._proved:
-            return any(extension.seq in self._sent_s for extension in answers.extensions)
-        return True
+        """Tell whether a scheduler sent an answer: only schedulers hear our heartbeats, and repeat a number."""
+        return answers.heard in self._sent_s or any(extension.seq in self._sent_s for extension in answers.extensions)
 
     def tell_lost(self, lane: str) -> None:
         """Tell the schedulers at once that the queue of a lane is gone."""

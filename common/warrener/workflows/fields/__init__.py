@@ -7,6 +7,6 @@ for_each.py  the items of a task
 repeat.py    a task that runs again and again
 policy.py    the rules for running a task
 params.py    parameters, their types and rules; with patterns.py
-outdated.py  words that earlier releases took
+date_formats.py  formats of `date` that have no field
 checks.py    checks that all fields share
 """

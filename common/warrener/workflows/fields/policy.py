@@ -79,8 +79,8 @@ class Policy(BaseModel):
     """Whether such a task waits for its end."""
     outdated: bool = False
     """Whether it began before its run was given another form, which it takes when it runs again."""
-    aborted: bool | None = None
-    """Whether it has aborted its run, and that stands; None: nothing was noted."""
+    aborted: bool = False
+    """Whether it has aborted its run, and that stands."""
     outlives: bool = False
     """Whether its attempt goes on without its worker, and without a lease, as in a batch system."""
     repeats: bool = False

@@ -244,6 +244,10 @@ def _clashes(task: TaskFields, kind: Kind, *, closes: bool) -> Iterator[tuple[st
         yield "repeat", "it goes with env, stage, job, call and workflow, and not with for_each"
     if task.adds and (task.for_each is not None or task.repeat is not None or kind in _ONCE):
         yield "adds", "a task adds others once: it has no for_each and no repeat, and does some work"
+    if task.adds and kind is Kind.WORKFLOW:
+        yield "adds", "a task with workflow adds nothing; let a task behind it do that"
+    if task.abort_on is not None and kind is Kind.WORKFLOW:
+        yield "abort_on", "a task with workflow has no exit code; let a task behind it abort, with on: failed"
     if task.cleanup and closes:
         yield "cleanup", "a task cannot be both a cleanup task and a task of finally"
 

@@ -57,7 +57,7 @@ def why(  # noqa: PLR0911, PLR0917 - a sentence for each state
         case State.DEFERRED:
             return why_blocked(task, around, now) or why_deferred(task, run, around, now)
         case State.READY:
-            if paused := (outlook and outlook.paused(names_of_task(task, run.owner))) or around.blockage(task):
+            if paused := (outlook and outlook.paused(names_of_task(task))) or around.blockage(task):
                 return f"It is ready{_since_ready(task, now)}, but {paused}."
             taken, rates = full(limits or {}, task), rated(limits or {}, task)
             placement = None if outlook is None or taken else outlook.placement(task, run)

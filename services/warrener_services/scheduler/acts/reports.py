@@ -83,7 +83,6 @@ def apply_postponed_reports(tick: Tick) -> None:
 
 def apply_report(tick: Tick, row: TaskRow, report: Report, reporter: str) -> None:
     """Move a task as its worker's report says, and as its retry rule allows."""
-    report = _with_cause(report)
     if _was_no_try(tick, row, report):
         return
     if report.used is not None or report.progress is not None:
@@ -153,13 +152,6 @@ def _succeed(  # noqa: PLR0917 - what the row of the task keeps
         tick, row, Move.SUCCEED, started_at=started_at, output=output, exit_code=code, cause=None,
         message=report.message or None, worker=worker,
     )  # fmt: skip
-
-
-def _with_cause(report: Report) -> Report:
-    """Return a report with its real cause: for some of them, workers send `exit` and say more beside it."""
-    if report.out_of_memory or report.target_down:
-        return report.model_copy(update={"cause": Cause.OOM if report.out_of_memory else Cause.TARGET_DOWN})
-    return report if report.part is None else report.model_copy(update={"cause": Cause(report.part)})
 
 
 def _abort(tick: Tick, row: TaskRow, report: Report) -> bool:

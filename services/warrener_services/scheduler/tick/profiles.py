@@ -33,7 +33,7 @@ def profile_of(book: Book, row: TaskRow, section: str | None = None) -> Profile:
         needed = book.limits.needed(row)
         marks += "".join(use.keep[0] for use in uses_of(row.limits) if use not in needed)
         marks += "k" * book.limits.keeps_any(row)
-    owner = row.owner or ""
+    owner = row.owner
     return Profile(
         profile.priority, profile.task_class, need, profile.asks,
         book.sites.get(row.run, "") if row.lane in BOUND or profile.marks else "",

@@ -156,7 +156,7 @@ def test_a_digest_that_gossip_tells_of_first_is_asked_for_too() -> None:
     assert roll.to_describe(NOW) == ["job-a"]
 
 
-def test_workers_of_older_versions_and_those_that_leave_are_not_asked() -> None:
+def test_workers_without_attributes_and_those_that_leave_are_not_asked() -> None:
     roll = Roll()
     roll.hear(beat(), NOW)
     roll.hear(beat(worker="job-b", state="leaving", digest="d"), NOW)

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from rig import Hand, Rig, accept, call, job
+from rig import Hand, Rig, call, job
 from warrener.errors import Cause
 from warrener.ids import TaskRef
 from warrener.kinds import Kind
@@ -48,7 +48,7 @@ def test_a_try_follows_one_exit_code_and_not_another(rig: Rig, worker: Hand) -> 
 
 def test_the_part_that_failed_is_the_cause(rig: Rig, worker: Hand) -> None:
     run, grant = rig.start(worker, retry={"count": 1, "on": ["before"]})
-    rig.deliver(worker.report(grant, Outcome.FAILED, cause=Cause.EXIT, part="before", exit_code=2))
+    rig.deliver(worker.report(grant, Outcome.FAILED, cause=Cause.BEFORE, exit_code=2))
     row = rig.task(run)
     assert (row.state, row.cause, row.exit_code) == (State.WAITING, "before", 2)
 
@@ -60,18 +60,11 @@ def test_a_success_tells_the_exits_of_its_parts(rig: Rig, worker: Hand) -> None:
     assert (row.state, row.message, row.exit_code) == (State.SUCCEEDED, "main exit 3, masked by after", 0)
 
 
-def test_a_run_of_an_earlier_release_goes_on_with_the_causes_that_it_names(rig: Rig, caller: Hand) -> None:
-    run = accept(rig, {"a": call(on_lost="fail", retry={"count": 1, "on": ["lost"]})})
-    rig.wait(seconds=1)
-    rig.deliver(caller.report(rig.take_order(), Outcome.FAILED, cause=Cause.LOST))
-    assert (rig.task(run).state, rig.task(run).tries) == (State.WAITING, 1)
-
-
 @pytest.mark.parametrize(("causes", "state"), [(["exit"], State.FAILED), (["oom"], State.WAITING)])
 def test_want_of_memory_is_a_cause_of_its_own(rig: Rig, worker: Hand, causes: list[str], state: State) -> None:
     run = rig.submit({"a": job(retry={"count": 1, "on": causes})})
     grant = rig.grant(worker, rig.take_order())
-    rig.deliver(worker.report(grant, Outcome.FAILED, cause=Cause.EXIT, out_of_memory=True, exit_code=137))
+    rig.deliver(worker.report(grant, Outcome.FAILED, cause=Cause.OOM, exit_code=137))
     assert (rig.task(run).state, rig.task(run).cause) == (state, Cause.OOM)
 
 

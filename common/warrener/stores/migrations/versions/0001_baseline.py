@@ -176,7 +176,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("excused", sa.Boolean),
         sa.Column("parent", sa.Integer),
         sa.Column("changed", sa.BigInteger),
-        sa.Column("owner", sa.Text),
+        sa.Column("owner", sa.Text, nullable=False),
         sa.PrimaryKeyConstraint("run", "n"),
     )
     _create_partial_index(

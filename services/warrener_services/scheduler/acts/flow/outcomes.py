@@ -10,7 +10,7 @@ import json
 from collections.abc import Collection, Iterable, Sequence
 
 from warrener.runs import COUNTS_AS_CANCELLED, SoFar, so_far
-from warrener.states import FINAL, State
+from warrener.states import FINAL
 from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
 from warrener.values.json_text import compact
@@ -68,7 +68,4 @@ def _abort_of(row: TaskRow) -> str | None:
     policy = policy_of(row.policy) if is_said(row.policy, "abort_on") else None
     if policy is None or policy.abort_on is None:
         return None
-    aborted = policy.aborted
-    if aborted is None and row.ordered_at and row.state in (State.SUCCEEDED, State.FAILED):  # by an earlier release
-        aborted = policy.abort_on.exit == (0 if row.state is State.SUCCEEDED else row.exit_code)
-    return policy.abort_on.outcome if aborted else None
+    return policy.abort_on.outcome if policy.aborted else None

@@ -217,8 +217,6 @@ class _Release:
             book.look_by(tick.now)
             self._pass_over(row)
             return None
-        if row.owner is None and (book.told_apart or book.fleet.restraints.pauses):
-            row.owner = tick.runs.named({row.run})[row.run].owner
         differs = (row.templated or row.tries) and row.kind == Kind.JOB
         return profile_of(book, row, body_of(tick, row, tick.terms.next_attempt(row)) if differs else None)
 

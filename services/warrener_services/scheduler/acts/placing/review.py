@@ -113,6 +113,6 @@ def _tell_unmatched(tick: Tick) -> None:
         if says and subject not in before:
             text = f"no known worker could do {row.name} of {row.workflow}; it waits for one"
             look = f"warrener why {row.run}"
-            tick.alert(Alert(AlertKind.NO_MATCH, subject, text, cause=says, look=look, owner=row.owner or ""))
+            tick.alert(Alert(AlertKind.NO_MATCH, subject, text, cause=says, look=look, owner=row.owner))
     for subject in sorted(before - book.unmatched):
         tick.alert(Alert(AlertKind.NO_MATCH, subject, "a worker could do these tasks, or they are gone", over=True))

@@ -159,13 +159,3 @@ def test_a_retry_opens_what_hangs_on_a_failure_and_fills_it_in_anew(rig: Rig, ca
     succeed(rig, caller, "after")
     assert rig.states(run)["mend"] is State.SKIPPED
     assert rig.run(run).state == RunState.SUCCEEDED
-
-
-def test_a_task_that_an_earlier_version_packed_finds_its_outputs(rig: Rig, caller: Hand) -> None:
-    run = rig.submit({"a": call(), "b": call(args={"x": "{{ tasks.a.output }}"})})
-    old = 'replace(section, \'"ends":{"a":0}\', \'"outputs":["a"]\')'
-    rig.do(lambda tx: tx.tasks._connection.exec_driver_sql(f"UPDATE tasks SET section = {old} WHERE n = 1"))
-    assert '"outputs":["a"]' in rig.task(run, 1).section
-    succeed(rig, caller, "a", output=7)
-    assert rig.take_order("b").body["args"] == {"x": 7}
-    assert rig.run(run).state == RunState.RUNNING

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from rig import Hand, Rig, accept, begin, call, in_parts
+from rig import Hand, Rig, begin, call, in_parts
 from warrener.errors import Cause
 from warrener.ids import RunId
 from warrener.messages.reports import Outcome
@@ -17,8 +17,6 @@ from warrener.runs import RunState
 from warrener.states import State
 from warrener.store import Changes
 from warrener.store.intents import What, Wish
-from warrener.workflows.definition import Definition
-from warrener.workflows.submission import definition_row, make_run
 from warrener_services.scheduler.acts.store_news import LOOK_EVERY
 
 CHAIN = {"a": call(), "b": call(needs=["a"], args={"x": "{{ tasks.a.output }}"}), "c": call(needs=["b"]), "d": call()}
@@ -284,13 +282,6 @@ def test_what_follows_the_items_of_a_map_that_is_skipped_has_none(
     rig.check()
 
 
-def test_a_run_of_an_earlier_release_runs_again(rig: Rig, caller: Hand) -> None:
-    run = accept(rig, {**CHAIN, "b": {**CHAIN["b"], "retry": {"count": 1, "on": ["lost"]}}})
-    rig.wait(seconds=1)
-    end(rig, caller, "a", "b", "c", output=1)
-    assert ask(rig, run, "rerun", tasks=["a"]) is None
-
-
 def test_a_wish_that_fits_no_more_is_kept_with_its_reason(rig: Rig, caller: Hand) -> None:
     run = rig.submit({"a": call()})
     end(rig, caller, "a")
@@ -347,18 +338,6 @@ def test_ready_tasks_of_a_paused_run_leave_their_line(rig: Rig) -> None:
     assert ask(rig, run, "resume") is None
     assert set(rig.states(run).values()) == {State.READY}
     rig.check()
-
-
-def test_a_run_that_an_earlier_release_accepted_runs_again(rig: Rig, caller: Hand) -> None:
-    tasks = {**CHAIN, "a": call(retry={"count": 1, "on": ["lost"]})}  # refused by now
-    definition = Definition.accepted(json.dumps({"workflow": "w", "tasks": tasks}))
-    row = make_run("me", definition, RunRequest(key="k"), now=rig.now, shards=rig.terms.shards, rng=rig.terms.rng)
-    rig.do(lambda tx: tx.write(Changes(definitions=[definition_row(definition, rig.now)], new_runs=[row])))
-    rig.wait(seconds=1)
-    end(rig, caller, "a", "b", "c", "d", output=1)
-    assert ask(rig, row.id, "rerun", tasks=["a"]) is None
-    end(rig, caller, "a", output=2)
-    assert rig.take_order("b").body["args"] == {"x": 2}
 
 
 def test_what_waits_for_a_person_still_does_so_when_it_is_to_run_again(rig: Rig, caller: Hand) -> None:

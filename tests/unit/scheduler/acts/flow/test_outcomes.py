@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from typing import Any
-from unittest.mock import patch
 
 import pytest
 
@@ -16,7 +15,6 @@ from warrener.store import Changes
 from warrener.store.intents import Wish
 from warrener.workflows.definition import Definition
 from warrener.workflows.submission import definition_row
-from warrener_services.scheduler.tick.tick import Tick
 
 READS = {"went": "{{ [run.state, run.failed, run.cancelled, run.aborted, tasks.a.state] }}"}
 WELL, BADLY = ["succeeded", 0, 0, False, "succeeded"], ["failed", 1, 0, False, "failed"]
@@ -157,17 +155,6 @@ def test_an_abort_stands_however_its_task_ends(rig: Rig, caller: Hand, outcome: 
     first = told(rig, caller)
     wish(rig, run, "rerun", tasks=["last"])
     assert (told(rig, caller), rig.run(run).state) == (first, outcome)
-
-
-def test_an_abort_stands_that_an_earlier_release_has_not_noted(rig: Rig, caller: Hand) -> None:
-    run = begin(rig, {"a": call(abort_on={"exit": 0}), "last": call()}, **LAST)
-    with patch.object(Tick, "say"):
-        finish(rig, caller, "a")
-    rig.wait(seconds=1)
-    finish(rig, caller, "last")
-    wish(rig, run, "rerun", tasks=["last"])
-    finish(rig, caller, "last")
-    assert rig.run(run).state == RunState.FAILED
 
 
 def test_an_abort_stands_when_its_run_gets_a_first_closing_task(rig: Rig, caller: Hand) -> None:

@@ -126,9 +126,9 @@ def test_a_cause_gives_the_tries_after_it_other_parameters(rig: Rig, worker: Han
 def test_the_memory_grows_after_a_job_had_too_little(rig: Rig, worker: Hand) -> None:
     asked = {"argv": ["run"], "resources": {"memory": "1GiB", "cpus": 2}}
     run = rig.submit({"a": {"job": asked, "retry": {"count": 9, "delay": 0, "grow": {"memory": "2x", "max": "3GiB"}}}})
-    for failure in ({}, {"out_of_memory": True}, {"out_of_memory": True}):
+    for cause in (Cause.EXIT, Cause.OOM, Cause.OOM):
         grant = rig.grant(worker, rig.take_order())
-        rig.deliver(worker.report(grant, Outcome.FAILED, cause=Cause.EXIT, exit_code=137, **failure))
+        rig.deliver(worker.report(grant, Outcome.FAILED, cause=cause, exit_code=137))
         rig.wait(seconds=1)
     grown = [order.body["resources"]["memory"] / 2**30 for order in rig.orders]
     assert (grown, rig.task(run).state) == ([1, 1, 2, 3], State.ORDERED)

@@ -135,13 +135,3 @@ def test_a_scheduler_asks_for_no_more_slots_than_its_tasks_could_fill() -> None:
     yard.hire("a", 16, has={"gpus": 1})
     yard.work(9)
     assert len(yard.running) >= 14
-
-
-def test_the_resources_of_a_job_count_that_an_earlier_release_has_ordered(yard: Yard) -> None:
-    with yard.rig._database.begin() as connection:
-        connection.exec_driver_sql("UPDATE tasks SET lane = 'job'")
-    yard.rig.crash()
-    yard.beat()
-    yard.submit(naps(1, 1, resources={"gpus": 1}))
-    yard.work(3)
-    assert names(yard) == []

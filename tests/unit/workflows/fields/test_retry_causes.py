@@ -1,8 +1,6 @@
-"""Words that earlier releases took, and this one refuses."""
+"""Causes that `retry` cannot name."""
 
 from __future__ import annotations
-
-import json
 
 import pytest
 
@@ -34,8 +32,3 @@ def test_causes_that_are_excluded_are_held_to_the_same_words():
 def test_what_has_another_form_is_left_to_the_other_checks(wrong):
     with pytest.raises(InvalidWorkflow):
         Definition.parse({"workflow": "w", "tasks": {"a": wrong}})
-
-
-def test_a_definition_of_the_store_is_read_with_them():
-    accepted = Definition.accepted(json.dumps(WORKFLOW))
-    assert accepted.task_names == ("a",)
