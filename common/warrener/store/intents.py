@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Literal, NamedTuple, Protocol
 
 from warrener.ids import RunId
-from warrener.runs import RunState
+from warrener.store.runs import RunRow
 
 What = Literal[
     "cancel", "retry", "rerun", "skip", "pause", "resume", "approve", "reject", "halt", "change", "add", "rescue",
@@ -35,11 +35,17 @@ TICKET = "ticket"
 """The field of a detail by which a gateway recognises the intervention that came of its intent."""
 EVERYTHING = '{"everything":true}'
 """The detail of an intent that also means the tasks which others would spare."""
+BY_OPERATOR = '{"by_operator":true}'
+"""The detail of an operator's first cancel. A cancel without a detail is automatic."""
 
 
-def cancel_again(state: RunState) -> str | None:
-    """Return the detail of a cancel: if a run is cancelled again, nothing of it is spared."""
-    return EVERYTHING if state == RunState.CANCELLING else None
+def operator_cancel(run: RunRow) -> str:
+    """Return the detail for an operator's cancel of a run.
+
+    Only an operator's second cancel stops `finally` and `cleanup` tasks. Automatic cancels do not count, and neither
+    does a request that is repeated before the scheduler has acted on the first one.
+    """
+    return EVERYTHING if run.cancelled_by_operator else BY_OPERATOR
 
 
 class Wish(NamedTuple):

@@ -55,6 +55,8 @@ class RunRow:
     not_before: datetime | None = None
     """It is blocked until then. This moment and the next are removed once they have come."""
     expires_at: datetime | None = None
+    cancelled_by_operator: bool | None = None
+    """Whether an operator has cancelled the run since it last started. Cleared when the run ends."""
     revised: bool = field(default=False, init=False)
     """Whether its definition, its parameters or its priority have changed since it was read."""
 

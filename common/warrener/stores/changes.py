@@ -74,7 +74,7 @@ _DIALECT = postgresql.dialect()  # type: ignore[no-untyped-call]
 
 _RUN = tuple(field.name for field in fields(RunRow) if field.init)
 _TASK = tuple(column.name for column in tasks.c if column is not tasks.c.changed)
-_RULED = ("closing", "on_failure", "outcome", "blocked")
+_RULED = ("closing", "on_failure", "outcome", "blocked", "cancelled_by_operator")
 _SUBMITTED = ("task_class", "concurrency", "most_runs", "when_full", "notify")
 _TIMED = ("counts_from", "not_before", "expires_at")
 _SCHEDULE = ("name", "cursor", "next_at", "due_at", "waiting", "filled_to", "is_troubled")

@@ -232,6 +232,7 @@ runs = Table(
     Column("counts_from", Moment),  # the beginning of its deadlines; none: when its tasks were made
     Column("not_before", Moment),
     Column("expires_at", Moment),
+    Column("cancelled_by_operator", Boolean),  # if true, the next cancel by an operator also stops finally and cleanup
     _partial("runs_not_before", text("not_before IS NOT NULL"), "not_before"),
     _partial("runs_expires_at", text("expires_at IS NOT NULL"), "expires_at"),
     Index("runs_times", "workflow", "logical_time", "accepted_at"),

@@ -138,6 +138,14 @@ def is_said(policy: str, word: _Word) -> bool:
         return False
 
 
+def is_teardown(policy: str) -> bool:
+    """Return whether the `policy` column is that of a `finally` or `cleanup` task, or of one of its items.
+
+    Such a task runs to its end when its run is cancelled or halted. Only an operator's second cancel stops it.
+    """
+    return is_said(policy, "closes") or is_said(policy, "cleans")
+
+
 def may_be_dispatched(policy: str) -> bool:
     """Tell whether the dispatcher may know a task. A damaged `policy` column cannot rule that out."""
     try:

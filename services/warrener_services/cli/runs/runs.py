@@ -204,7 +204,10 @@ def cancel(
     reason: Annotated[str, typer.Option(help="Why; the runs' tasks show it.")] = "",
     as_json: AsJson = False,
 ) -> None:
-    """Cancel runs: running tasks are stopped, waiting ones are dropped."""
+    """Cancel runs: running tasks are stopped, waiting ones are dropped.
+
+    Finally and cleanup tasks still run to their end. Cancel again to stop them too.
+    """
     from warrener.client.blocking import Client
     from warrener_services.cli.screen import say, say_aside, say_json
 

@@ -38,7 +38,7 @@ from warrener.runs import FINAL, RunState
 from warrener.states import FINAL as FINAL_TASKS
 from warrener.states import State
 from warrener.store import Changes, Transaction
-from warrener.store.intents import Wish, cancel_again
+from warrener.store.intents import Wish, operator_cancel
 from warrener.store.runs import RunFilter, RunRow
 from warrener.store.tasks import TaskRow
 from warrener.values.bounds import MANY, Storable
@@ -339,7 +339,7 @@ async def _intend_many(gateway: Gateway, asked: RunsNamed, what: What, reason: s
 
 
 def _wish(run: RunRow, what: What, now: datetime, reason: str) -> Wish:
-    detail = cancel_again(run.state) if what == "cancel" else None
+    detail = operator_cancel(run) if what == "cancel" else None
     return Wish(run.id, what, now, reason or None, detail)
 
 

@@ -148,7 +148,7 @@ class TickRuns:
         if what in _ANEW:
             run.counts_from = self._now
         if run.state in FINAL:
-            run.paused_at = run.not_before = run.expires_at = None
+            run.paused_at = run.not_before = run.expires_at = run.cancelled_by_operator = None
             self._book.paused.discard(run.id)
             self._book.sites.pop(run.id, None)
             self._book.throttles.pop(run.id, None)

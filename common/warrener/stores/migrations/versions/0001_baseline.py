@@ -117,6 +117,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("counts_from", sa.BigInteger),
         sa.Column("not_before", sa.BigInteger),
         sa.Column("expires_at", sa.BigInteger),
+        sa.Column("cancelled_by_operator", sa.Boolean),
         sa.PrimaryKeyConstraint("id"),
         sa.UniqueConstraint("project", "owner", "key", name="runs_project_owner_key"),
     )

@@ -14,7 +14,7 @@ from warrener.rules.ordering import DEFAULT_PRIORITY
 from warrener.rules.retries import next_delay
 from warrener.runs import FINAL, RunState
 from warrener.states import Move, State
-from warrener.store.intents import EVERYTHING, Intent, Wish
+from warrener.store.intents import EVERYTHING, Intent, What, Wish
 from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
 from warrener.values.json_text import compact
@@ -86,8 +86,8 @@ def time_out_child(tick: Tick, row: TaskRow) -> None:
     child = tick.tx.runs.child_of(row.ref)
     assert child is not None, "its time began with that run"
     row.message = _works(child)  # due tasks are read without their messages
+    _cancel(tick, tick.runs.fresh(child), "the task that it works for has timed out")
     if row.cause != Cause.CANCELLED:
-        _cancel(tick, child, "the task that it works for has timed out")
         row.cause = Cause.TIMEOUT
 
 
@@ -197,7 +197,9 @@ def end_parent(tick: Tick, child: RunRow) -> None:
     row = tick.recent(ref) or tick.tx.tasks.load([ref]).get(ref)
     if row is None or row.state is not State.DEFERRED or row.message != _works(child):
         return  # by now, another run works for it
-    if row.cause == Cause.CANCELLED:
+    # Like any other task, it succeeds if its work was done before the cancel took effect.
+    is_done = child.state == RunState.SUCCEEDED and not is_said(row.policy, "repeats")
+    if row.cause == Cause.CANCELLED and not is_done:
         tick.move(row, Move.CANCEL, message=f"its run {child.id} was cancelled with it")
         return
     if fail_damaged(tick, row):
@@ -236,11 +238,26 @@ def _outputs(tick: Tick, child: RunRow) -> str:
 def stop_child(tick: Tick, row: TaskRow, reason: str | None, *, everything: bool = False) -> bool:
     """Cancel the run that works for a task, which ends with that run; return False if none does."""
     child = _going_child(tick, row)
-    if child is not None and (everything or row.cause != Cause.CANCELLED):
+    if child is not None:
         _cancel(tick, child, reason, EVERYTHING if everything else None)
         tick.note(row)
         row.cause, row.message = Cause.CANCELLED, _works(child)
     return child is not None
+
+
+def halt_child(tick: Tick, row: TaskRow, reason: str | None) -> None:
+    """Let the inner run of a task start nothing new, for `on_failure: stop`. The task is not tried again."""
+    if row.cause != Cause.CANCELLED and (child := _going_child(tick, row)) is not None:
+        _request(tick, child, "halt", reason)
+        tick.note(row)
+        row.cause, row.message = Cause.CANCELLED, _works(child)
+
+
+def resume_child(tick: Tick, row: TaskRow) -> None:
+    """End the pause of a task's inner run, because the run of the task is being cancelled and has to end."""
+    child = _going_child(tick, row)
+    if child is not None and (child.paused_at is not None or "pause" in _pending(tick, child)):
+        _request(tick, child, "resume", "its parent run was cancelled")
 
 
 def cancel_child(tick: Tick, row: TaskRow) -> None:
@@ -256,16 +273,24 @@ def _going_child(tick: Tick, row: TaskRow) -> RunRow | None:
             return new
     loaded = tick.tx.runs.child_of(row.ref)
     child = None if loaded is None else tick.runs.fresh(loaded)
-    return child if child is not None and (child.state not in FINAL or _is_tried_again(tick, child)) else None
+    return child if child is not None and (child.state not in FINAL or "retry" in _pending(tick, child)) else None
 
 
-def _is_tried_again(tick: Tick, child: RunRow) -> bool:
-    """Tell whether a run that has ended is about to go on."""
-    wanted: list[Intent | Wish] = [*tick.tx.intents.of_run(child.id), *tick.changes.wanted]
-    return any((one.run, one.what) == (child.id, "retry") for one in wanted)
+def _pending(tick: Tick, child: RunRow) -> list[What]:
+    """Return the kinds of the commands for a run that have not been carried out yet, oldest first."""
+    stored = [one for one in tick.tx.intents.of_run(child.id) if one.id not in tick.changes.done]
+    wanted: list[Intent | Wish] = [*stored, *tick.changes.wanted]
+    return [one.what for one in wanted if one.run == child.id]
 
 
 def _cancel(tick: Tick, child: RunRow, reason: str | None, detail: str | None = None) -> None:
-    why = reason or "the task that it works for was cancelled"
-    tick.changes.wanted.append(Wish(child.id, "cancel", tick.now, why, detail))
+    """Cancel an inner run, unless this would only repeat a cancel that it already has."""
+    pending = _pending(tick, child)
+    is_cancelled = pending[-1] == "cancel" if pending else child.state == RunState.CANCELLING
+    if detail is not None or not is_cancelled:
+        _request(tick, child, "cancel", reason or "the task that it works for was cancelled", detail)
+
+
+def _request(tick: Tick, child: RunRow, what: What, reason: str | None, detail: str | None = None) -> None:
+    tick.changes.wanted.append(Wish(child.id, what, tick.now, reason, detail))
     tick.book.look_by(tick.now)

@@ -15,12 +15,12 @@ from warrener.messages.submissions import CancelRuns
 from warrener.runs import FINAL, RunMove, RunState
 from warrener.states import FINAL as FINAL_TASKS
 from warrener.states import IN_FLIGHT, Move, SkipReason, State, move
-from warrener.store.intents import EVERYTHING, REOPENING, Intent, Intervention, Wish, cancel_again
+from warrener.store.intents import BY_OPERATOR, EVERYTHING, REOPENING, Intent, Intervention, Wish, operator_cancel
 from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
 from warrener.values.bounds import storable
 from warrener.values.json_text import compact
-from warrener.workflows.fields.policy import APPROVED, is_said
+from warrener.workflows.fields.policy import APPROVED, is_said, is_teardown
 from warrener.workflows.packed import cases_of
 from warrener.workflows.throttles import works_within
 from warrener_services.scheduler.acts.dispatch.loans import lend
@@ -31,6 +31,7 @@ from warrener_services.scheduler.tick.tick import Tick
 
 from .adding import grown_by
 from .cancelling import cancel_task
+from .children import halt_child, resume_child
 from .closing import close
 from .damaged import fail_damaged
 from .holding import begin_pause, end_pause, go_on, let_go, pause, resume
@@ -112,20 +113,27 @@ def cancel_runs(tick: Tick, message: CancelRuns) -> None:
     found = tick.tx.runs.load(message.runs)
     for run in found.values():
         if run.owner == message.owner and tick.book.owns(run.shard):
-            again = cancel_again(run.state)
+            detail = operator_cancel(run)
             waits = tick.full or run.reopens
-            if waits or not cancel_run(tick, run.id, message.reason, everything=again is not None):
-                tick.changes.wanted.append(Wish(run.id, "cancel", tick.now, message.reason, again))
+            if waits or not cancel_run(tick, run.id, message.reason, detail):
+                tick.changes.wanted.append(Wish(run.id, "cancel", tick.now, message.reason, detail))
                 tick.book.look_at = tick.now
         elif run.owner == message.owner:
-            tick.changes.wanted.append(Wish(run.id, "cancel", tick.now, message.reason, cancel_again(run.state)))
+            tick.changes.wanted.append(Wish(run.id, "cancel", tick.now, message.reason, operator_cancel(run)))
             tick.out.wake(run.shard)
 
 
-def cancel_run(tick: Tick, run_id: RunId, reason: str | None = None, *, everything: bool = False) -> bool:
-    """Cancel unfinished tasks of a run, a bounded number at a time; return whether none is left.
+def cancel_run(tick: Tick, run_id: RunId, reason: str | None = None, detail: str | None = None) -> bool:
+    """Cancel the unfinished tasks of a run, a bounded number at a time.
 
-    The reason becomes their message. `everything`: also the tasks that clean up.
+    Args:
+        tick: The current tick.
+        run_id: The run to cancel.
+        reason: The message that the cancelled tasks get.
+        detail: None for an automatic cancel, otherwise the result of `operator_cancel`.
+
+    Returns:
+        Whether no task is left to cancel.
     """
     run = tick.runs.get(run_id)
     if run is None or run.state in FINAL:
@@ -133,19 +141,25 @@ def cancel_run(tick: Tick, run_id: RunId, reason: str | None = None, *, everythi
     if run.state == RunState.ACCEPTED and not run.tasks:
         tick.runs.move(run, RunMove.CONFIRM_CANCEL)
         return True
-    if run.paused_at is not None:
-        end_pause(tick, run)  # its closing tasks have to begin
+    everything = detail == EVERYTHING
+    if detail == BY_OPERATOR:
+        run.cancelled_by_operator = True
+    # A cancel ends a pause, so that finally and cleanup can start. The pause of a parent run still applies.
+    if run.paused_at is not None and (detail in (BY_OPERATOR, EVERYTHING) or run.parent not in tick.book.paused):
+        end_pause(tick, run)
     whole = run.state != RunState.ACCEPTED
     if whole:
         tick.runs.move(run, RunMove.CANCEL)
     rows, are_all = _some_open(tick, run, AT_ONCE)
     for row in rows:
-        # A second cancel ends those that have begun.
+        # Even a second cancel spares the finally tasks while they still wait for the other tasks.
         waits = run.closing is not None and is_said(row.policy, "closes")
-        if not waits and (everything or not is_said(row.policy, "cleans")):
-            cancel_task(tick, row, reason, everything=everything)
-        else:
+        if waits or (is_teardown(row.policy) and not everything):
             go_on(tick, row)  # the pause may have held it
+        else:
+            cancel_task(tick, row, reason, everything=everything)
+        if works_within(row) and run.paused_at is None:
+            resume_child(tick, row)
     return whole and are_all
 
 
@@ -164,8 +178,10 @@ def _halt(tick: Tick, run: RunRow, intent: Intent) -> bool:
     everything = json.loads(intent.detail or "{}").get("everything")
     busy = sum(row.run == run.id for row in tick.book.in_flight.values())  # they stay open, and must not hide others
     rows, are_all = _some_open(tick, run, AT_ONCE + busy + len(tick.tx.runs.children_of(run.id)))
-    rows = [row for row in rows if not is_said(row.policy, "closes") and not is_said(row.policy, "cleans")]
+    rows = [row for row in rows if not is_teardown(row.policy)]
     if not everything:
+        for row in filter(works_within, rows):
+            halt_child(tick, row, intent.reason)
         rows = [row for row in rows if row.state not in IN_FLIGHT and not works_within(row) and row.cause != ANSWER]
         cut_short = {row.parent for row in rows}
         rows = [row for row in rows if not are_all or row.n in cut_short or not _has_all_items(tick, row)]
@@ -382,7 +398,7 @@ def _numbers(course: Course, names: list[str]) -> set[int]:
 def _cancel(tick: Tick, run: RunRow, intent: Intent) -> bool:
     if run.reopens and not _withdraw(tick, run, intent):  # else the parts come first: thinking them through has failed
         return False
-    return cancel_run(tick, run.id, intent.reason, everything=intent.detail == EVERYTHING)
+    return cancel_run(tick, run.id, intent.reason, intent.detail)
 
 
 def _withdraw(tick: Tick, run: RunRow, cancel: Intent) -> bool:

@@ -25,7 +25,7 @@ from warrener.store.maps import ItemsRow, MapRow
 from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
 from warrener.values.json_text import Json, compact
-from warrener.workflows.fields.policy import is_said, policy_of
+from warrener.workflows.fields.policy import is_teardown, policy_of
 from warrener.workflows.items import MAX_ITEMS_CHARACTERS, Part, cut, items_of, key_of, read_part
 from warrener.workflows.packed import Ends, context_of, is_wanted, open_section, rendered
 from warrener.workflows.templates.filters import Budget, TemplateProblem
@@ -250,7 +250,7 @@ def _go_on(tick: Tick, one: OpenMap, run: RunRow) -> None:
         if one.row.ended == one.row.made:
             _end(tick, one, pattern)
         return
-    if run.state != RunState.RUNNING and not any(is_said(pattern.policy, what) for what in ("closes", "cleans")):
+    if run.state != RunState.RUNNING and not is_teardown(pattern.policy):
         return  # it is about to be cancelled
     if not one.row.size:
         _read_file(tick, one.row, pattern, run)

@@ -10,6 +10,7 @@ import pytest
 from rig import Hand, Rig, accept, begin, call, finish, job, jobber
 from warrener.errors import Cause, InvalidWorkflow
 from warrener.messages.reports import Outcome
+from warrener.messages.submissions import CancelRuns
 from warrener.runs import RunState
 from warrener.states import State
 from warrener.store import Changes
@@ -72,7 +73,7 @@ def test_a_repaired_closing_task_is_retried(rig: Rig, caller: Hand, column: str,
 def test_closing_tasks_run_after_a_cancel_and_end_with_the_second_one(rig: Rig, caller: Hand) -> None:
     run = begin(rig, LAST, **{"finally": ["tidy", "tell"]})
     for _ in range(2):
-        rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "cancel", rig.now)])))
+        rig.deliver(CancelRuns(owner="me", runs=[run]))
         rig.wait(seconds=1)
         rig.wait(seconds=10)
     assert rig.states(run) == dict.fromkeys(LAST, State.CANCELLED)
