@@ -44,11 +44,14 @@ class Worker:
     def log(self, stream, text, missing=0):
         self.said[stream] += (f"[{missing}]" if missing else "") + text
 
-    def assignment(self, script: str = "true", *, attempt=1, timeout_s=None, lease_s=60.0, **body) -> Assignment:
+    def assignment(
+        self, script: str = "true", *, attempt=1, first_attempt=1, timeout_s=None, lease_s=60.0, **body
+    ) -> Assignment:
         order = Order(
             run="0123456789abcdef",
             n=1,
             attempt=attempt,
+            first_attempt=first_attempt,
             task_name="fit",
             workflow="w",
             task_kind=Kind.JOB,

@@ -252,3 +252,11 @@ async def test_a_job_goes_on_from_the_state_that_it_has_saved_there(worker: Work
     assert (await worker.failure(worker.assignment(script, checkpoint={"exit": 85}))).exit_code == 85
     await worker.performer.perform(worker.assignment(script, checkpoint={"exit": 85}, attempt=2))
     assert worker.said["stdout"] == "half\n"
+
+
+async def test_new_work_finds_no_checkpoint_and_the_old_one_is_removed(worker: Worker) -> None:
+    script = 'cd "$WARRENER_CHECKPOINT"; echo "resume=${WARRENER_RESUME:-}" $(ls -A . ..); echo old > state'
+    await worker.performer.perform(worker.assignment(script, checkpoint={"exit": 85}))
+    worker.said["stdout"] = ""
+    await worker.performer.perform(worker.assignment(script, checkpoint={"exit": 85}, attempt=2, first_attempt=2))
+    assert worker.said["stdout"] == "resume= .: ..: 2\n"

@@ -65,6 +65,8 @@ class Order(AttemptPart):
     """Whether the call runs in a process of its own, because workers died or fell silent with it."""
     progress: str = Field(default="", max_length=MOST_LINE)
     """How far the attempt before was, by its own words: a line as `warrener.rules.progress` reads it."""
+    first_attempt: int = Field(default=1, ge=1, le=2**31 - 1)
+    """The first attempt that did the same work as this one. Attempts with the same value share their checkpoint."""
     code_at: PackAddress | None = None
     """Set for a job with `code`, if the store has that pack."""
     run_site: RunSite | None = None

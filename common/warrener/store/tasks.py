@@ -61,6 +61,7 @@ class TaskRow:
     excused: bool | None = None
     parent: int | None = None
     owner: str = ""
+    first_attempt: int | None = None
     message: str | None = None
     output: str | None = None
     limits: str = field(default="", init=False)
@@ -83,6 +84,11 @@ class TaskRow:
     def has_failed(self) -> bool:
         """Whether its end fails its run, unless it is excused. That of a run which it awaits counts as its own."""
         return self.state in COUNTS_AS_FAILED or (self.cause == "awaits" and self.state is State.UPSTREAM_FAILED)
+
+    @property
+    def can_resume(self) -> bool:
+        """Whether an earlier attempt did the same work, so that the next one may use its checkpoint or inner run."""
+        return self.attempt >= (self.first_attempt or 1)
 
     @property
     def attempt_ref(self) -> AttemptRef:

@@ -84,14 +84,14 @@ _RUN_CHANGES = (
 )  # fmt: skip
 _TASK_CHANGES = (
     "state", "unmet", "level", "ready_at", "due_at", "attempt", "tries", "worker", "boot", "ordered_at", "started_at",
-    "finished_at", "cause", "message", "exit_code", "output", "joined", "excused", "queued_at",
+    "finished_at", "cause", "message", "exit_code", "output", "joined", "excused", "queued_at", "first_attempt",
 )  # fmt: skip
 
 
 _HELD = ("worker", "boot")
 _ENDED = ("started_at", "finished_at", "output")
 _FAILED = ("cause", "message", "exit_code")
-_BRANCHED = ("joined", "excused")
+_BRANCHED = ("joined", "excused", "first_attempt")
 _MAP_CHANGES = ("size", "made", "ended", "failed", "is_open")
 _REWRITTEN = (
     "section", "templated", "kind", "policy", "priority", "weight", "deadline_at", "fanout", "minus_path_s",

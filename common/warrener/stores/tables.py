@@ -285,6 +285,7 @@ tasks = Table(
     _project(),  # that of its run
     Column("joined", SmallInteger),  # the verdicts on its edges that its join remembers
     Column("excused", Boolean),  # whether the run may succeed although this task failed
+    Column("first_attempt", Integer),  # earlier attempts did other work, which is never resumed; none: 1
     Column("parent", Integer),  # the number of its map, if it is an item
     Column("changed", BigInteger),  # the change number of its last write; the database gives it
     Column("owner", Text, nullable=False),  # that of its run

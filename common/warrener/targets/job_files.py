@@ -11,6 +11,7 @@ from pathlib import Path
 
 from warrener.errors import Cause, TaskFailed
 from warrener.files.regular import entered, open_folder, replace_regular
+from warrener.files.removal import empty_aside, set_aside
 from warrener.files.trees import parent
 from warrener.target import Job
 
@@ -18,11 +19,22 @@ CHECKPOINT = "WARRENER_CHECKPOINT"
 
 
 def with_state(job: Job) -> Job:
-    """Make the folder where a job saves its state, and tell the job if one is there. Raises OSError."""
+    """Create the checkpoint directory of a job, and tell the job if it holds a saved state.
+
+    The directory is named after the first attempt of the job's current work. Directories with lower numbers belong
+    to earlier work of the same task, and are removed.
+
+    Raises:
+        OSError: The directory cannot be created or read.
+    """
     if job.checkpoint is None or CHECKPOINT not in job.env:
         return job
     state = Path(job.env[CHECKPOINT])
     state.mkdir(parents=True, exist_ok=True)
+    for other in state.parent.iterdir() if state.name.isdecimal() else ():
+        if other.name.isdecimal() and int(other.name) < int(state.name):
+            set_aside(state.parent, other.name)
+    empty_aside(state.parent, lambda: None)
     return replace(job, env={**job.env, "WARRENER_RESUME": "1"}) if any(state.iterdir()) else job
 
 

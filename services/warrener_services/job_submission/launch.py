@@ -18,7 +18,7 @@ from warrener.workflows.sections import JobSection
 from .setup import behind
 
 CHECKPOINTS = ".checkpoints"
-"""The folder in that of a run where jobs save their state, each in one named by its number."""
+"""The directory in a run's directory where jobs save their state, in `<task number>/<first attempt>`."""
 PASSED_ON = ("PATH", "HOME", "LANG", "TMPDIR")
 """The variables of this program that a job gets; others may hold passwords."""
 
@@ -43,7 +43,7 @@ def make_job(order: Order, section: JobSection, folder: Path, base: Mapping[str,
     if order.progress:
         own["WARRENER_LAST_PROGRESS"] = order.progress
     if section.checkpoint is not None:
-        own[CHECKPOINT] = str(folder / CHECKPOINTS / str(order.n))
+        own[CHECKPOINT] = str(folder / CHECKPOINTS / str(order.n) / str(order.first_attempt))
     secret = section.env.keys() - plain.keys() - own.keys() - {"WARRENER_OUTPUT", "WARRENER_PROGRESS"}
     return Job(
         argv=behind(section.setup, section.argv),

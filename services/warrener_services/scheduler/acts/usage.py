@@ -35,13 +35,14 @@ def keep_usage(tick: Tick, row: TaskRow, report: Report) -> None:
 
 
 def last_progress(tick: Tick, rows: Sequence[TaskRow]) -> dict[TaskRef, str]:
-    """Return how far the attempts before these ones came, as lines; only of tasks that are tried again."""
-    again = {row.ref for row in rows if row.attempt > 1}
+    """Return how far the attempts before these ones came, as lines; only of attempts that did the same work."""
+    again = {row.ref: row.first_attempt or 1 for row in rows if row.attempt > (row.first_attempt or 1)}
     if not again:
         return {}
     found = [*tick.tx.tasks.usage(again), *tick.usage.values()]
+    found = [one for one in found if one.attempt >= again.get(TaskRef(one.run, one.n), one.attempt + 1)]
     known = {TaskRef(one.run, one.n): read_progress(one.progress) for one in found if one.progress is not None}
-    return {ref: line_of(one.share, one.words) for ref, one in known.items() if one and not one.waits and ref in again}
+    return {ref: line_of(one.share, one.words) for ref, one in known.items() if one and not one.waits}
 
 
 def _known(tick: Tick, said: Progress) -> KnownProgress:

@@ -241,6 +241,12 @@ class Tick:
             ordered_at=None, started_at=None, cause=cause, message=message, exit_code=exit_code,
         )  # fmt: skip
 
+    def start_over(self, row: TaskRow) -> None:
+        """Make the next attempt of a task start from nothing: no checkpoint, inner run or progress is handed to it."""
+        if row.can_resume:
+            self.note(row)
+            row.first_attempt = row.attempt + 1
+
     def end_attempt(
         self, row: TaskRow, what: Move, cause: str | None, message: str, exit_code: int | None = None,
         *, worker: WorkerName | None = None,

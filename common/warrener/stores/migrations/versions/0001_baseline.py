@@ -175,6 +175,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("project", sa.Text, nullable=False, server_default=sa.text("'default'")),
         sa.Column("joined", sa.SmallInteger),
         sa.Column("excused", sa.Boolean),
+        sa.Column("first_attempt", sa.Integer),
         sa.Column("parent", sa.Integer),
         sa.Column("changed", sa.BigInteger),
         sa.Column("owner", sa.Text, nullable=False),

@@ -34,31 +34,44 @@ from .repeating import begins_again
 _A_RUN, _A_TASK = 1_500_000, 50_000
 """The cost of writing a run and a task, as numbers of characters that are looked through in the same time."""
 _AGAIN = "the task that it works for runs again"
+_CHECK_AGAIN = timedelta(seconds=1)
 _BEGIN_AGAIN = frozenset({RunState.FAILED, RunState.CANCELLED})
 _GOING_ON = frozenset({RunState.ACCEPTED, RunState.RUNNING})
 
 
 def begin_child(tick: Tick, row: TaskRow) -> None:
-    """Begin the run that works for a task; one that failed before goes on. Raises TaskFailed(TEMPLATE)."""
+    """Start the inner run of a task. A retry of the same work resumes the previous inner run.
+
+    Raises:
+        TaskFailed: The inner run cannot be planned.
+    """
     loaded = tick.tx.runs.child_of(row.ref)
     before = None if loaded is None else tick.runs.fresh(loaded)
     resumes = policy_of(row.policy).retry.child == "resume"
     if before is None:
         child = _new_child(tick, row)
+    elif row.can_resume and before.state in _GOING_ON:
+        child = before  # an operator has already retried it
+    elif _going_child(tick, row) is not None and not (row.can_resume and before.state in FINAL):
+        # An operator has restarted the previous run. It has to end first, or its cleanup could hit the new run.
+        _cancel(tick, before, _AGAIN)
+        tick.note(row)
+        row.due_at = tick.now + _CHECK_AGAIN
+        return
+    elif not row.can_resume:
+        child = _new_child(tick, row, before)
     elif before.state in _BEGIN_AGAIN and resumes and _does_the_same(tick, row, before):
-        tick.changes.wanted.append(Wish(before.id, "retry", tick.now, _AGAIN))
-        tick.book.look_by(tick.now)
+        _request(tick, before, "retry", _AGAIN)
         if _priority(tick, row) not in (None, before.priority):
             pass_urgency_down(tick, row)
         child = before
-    elif before.state in _GOING_ON:
-        child = before  # a person was quicker
-    elif before.state == RunState.SUCCEEDED and (row.tries or _was_mended(tick, row, before)):
-        output = _outputs(tick, before)
-        succeed(tick, row, Move.DECIDE, cause=None, message=None, output=output, **_next_attempt(tick, row))
+    elif before.state == RunState.SUCCEEDED and (row.tries or _does_the_same(tick, row, before)):
+        # An operator has repaired it. It may be one iteration of a loop, so it ends the task in the usual way.
+        tick.move(row, Move.DEFER, cause=None, message=_works(before), due_at=None, **_next_attempt(tick, row))
+        end_parent(tick, before)
         return
     else:
-        child = _new_child(tick, row)
+        child = _new_child(tick, row, before)
     timeout_s = policy_of(policy_for(tick, row)).timeout_s
     due_at = None if timeout_s is None else tick.now + timedelta(seconds=timeout_s)
     tick.move(row, Move.DEFER, cause=None, message=_works(child), due_at=due_at, **_next_attempt(tick, row))
@@ -95,18 +108,6 @@ def _next_attempt(tick: Tick, row: TaskRow) -> dict[str, Any]:
     return {"attempt": row.attempt + 1, "ordered_at": tick.now, "started_at": tick.now}
 
 
-def _was_mended(tick: Tick, row: TaskRow, before: RunRow) -> bool:
-    """Tell whether a person has brought a run to its success after its task had failed with it.
-
-    Raises TaskFailed(TEMPLATE).
-    """
-    if is_said(row.policy, "repeats"):
-        return False  # it may have failed because of a success
-    attempts = (*tick.tx.tasks.attempts(row.ref), *tick.changes.attempts)
-    ended = [one.ended for one in attempts if (one.run, one.n) == row.ref]
-    return bool(ended) and ended[-1] != Move.SUCCEED and _does_the_same(tick, row, before)
-
-
 def _does_the_same(tick: Tick, row: TaskRow, before: RunRow) -> bool:
     """Tell whether an earlier run did what the task says now, or what a person has made of that since.
 
@@ -132,7 +133,7 @@ def _works(child: RunRow) -> str:
     return f"run {child.id}"
 
 
-def _new_child(tick: Tick, row: TaskRow) -> RunRow:
+def _new_child(tick: Tick, row: TaskRow, before: RunRow | None = None) -> RunRow:
     body, parent = json.loads(next_body(tick, row)), tick.runs.get(row.run)
     text = None if parent is None else tick.runs.definition(parent.digest)
     if parent is None or text is None:
@@ -150,7 +151,9 @@ def _new_child(tick: Tick, row: TaskRow) -> RunRow:
         project=parent.project,
     )  # fmt: skip
     child.shard = parent.shard  # one scheduler has both
-    child.id = new_run_id(tick.now, parent.shard, tick.terms.rng)
+    if before is not None:  # the latest inner run of a task is the one with the greatest id
+        child.accepted_at = max(tick.now, before.accepted_at + timedelta(milliseconds=2))
+    child.id = new_run_id(child.accepted_at, parent.shard, tick.terms.rng)
     child.key, child.parent, child.parent_n = child.id, row.run, row.n
     child.logical_time, child.task_class = parent.logical_time, policy_of(row.policy).task_class or None
     planner = Planner(definition)

@@ -269,7 +269,8 @@ def _rerun(tick: Tick, run: RunRow, intent: Intent) -> bool:
             cancel_task(tick, row, "it runs again")
     if busy or course.waits_for_a_cancel(again):
         return False  # once they have stopped
-    reopen(tick, run, course, again, reshaped=take_new_form(tick, run, course, again, fresh), counted=counted)
+    reshaped = take_new_form(tick, run, course, again, fresh)
+    reopen(tick, run, course, again, reshaped=reshaped, counted=counted, named=named)
     return True
 
 

@@ -109,6 +109,7 @@ def reform_items(tick: Tick, its_map: TaskRow, items: list[TaskRow]) -> None:
     if formless := [row for row in items if is_outdated or row.section == UNWRITTEN]:
         for row, section in _sections(tick, its_map, json.loads(its_map.section), formless):
             tick.rewrite(row, compact(with_wait_of(row, section)), templated=True)
+            tick.start_over(row)
 
 
 def _sections(

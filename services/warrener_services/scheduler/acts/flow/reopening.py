@@ -92,6 +92,12 @@ class Course:
         begun = {row.n for row in worked} | {row.parent for row in worked if row.parent is not None}
         return {n for n in begun if (self.rows[n].state, self.rows[n].cause) != (State.SKIPPED, SkipReason.NEED)}
 
+    @property
+    def torn_down(self) -> set[int]:
+        """The tasks whose cleanup has started."""
+        started = self.taking_back
+        return {need for need, n, condition in self.needs if condition == BEGAN and n in started}
+
     def only_closes(self, tasks: Iterable[int]) -> bool:
         """Tell whether all of these are closing tasks, or their items."""
         return all(is_said(self.rows[n].policy, "closes") for n in tasks)
@@ -136,9 +142,12 @@ class Course:
         return [
             row
             for n, row in self.rows.items()
-            if (n in again and (row.state in IN_FLIGHT or (row.state is State.DEFERRED and not is_idle(row))))
-            or (row.parent in again and row.state not in FINAL)
+            if (n in again and _is_at_work(row)) or (row.parent in again and row.state not in FINAL)
         ]
+
+
+def _is_at_work(row: TaskRow) -> bool:
+    return row.state in IN_FLIGHT or (row.state is State.DEFERRED and not is_idle(row))
 
 
 def _is_stopping(row: TaskRow) -> bool:
@@ -237,20 +246,25 @@ def fresh_maps(course: Course, again: set[int], named: set[int]) -> set[int]:
 def reopen(
     tick: Tick, run: RunRow, course: Course, again: set[int], *,
     instead: Mapping[int, Callable[[], None]] = _NOTHING, reshaped: Collection[int] = (), counted: Collection[int] = (),
-    keeps_outcome: bool = False,
+    named: Collection[int] = (), keeps_outcome: bool = False,
 ) -> None:  # fmt: skip
     """Let a run go on with these tasks; the others stay as they are.
 
     None of them may be at work. `instead`: what happens to a task in place of its work. `reshaped`: those that have
     another form than before, or find their items anew. `counted`: maps of which only the named items run again.
     `keeps_outcome`: they only take another form, or are new; what has decided the end of the run stands.
+    `named`: those that an operator has named for a rerun.
     """
     rows, needs = course.rows, course.needs
     for n in again:
         reopen_item(tick, rows[n])
     behind_those = (n for need, n, _ in needs if need in instead)  # a map that is passed over has no items any more
     anew = with_another_list(course, again, {*reshaped, *behind_those})
-    again = again | _items_again(tick, course, again, anew, passed_over=instead.keys(), counted=counted)
+    # Nothing that these tasks have done is kept, not even the items of a map that succeeded.
+    discarded = {*named, *course.torn_down} & again
+    again = again | _items_again(
+        tick, course, again, anew, passed_over=instead.keys(), counted=counted, discarded=discarded
+    )
     replaced, not_done = anew & again, course.ended_badly | {n for n, row in rows.items() if row.state not in FINAL}
     left_out = {n for n in not_done if rows[n].parent in replaced}
     # An item of an old list stays as it is: the new list has one in its place.
@@ -260,6 +274,7 @@ def reopen(
     numbers = {row.name: row.n for row in rows.values() if row.parent is None}
     behind = {n for need, n, _ in needs if need in again and (n in again or rows[n].state in FINAL)}
     _open_sections(tick, run, [rows[n] for n in sorted(behind) if not rows[n].templated], numbers)
+    _start_over(tick, course, again, discarded)
     _count_out(run, rows, again)
     _open(tick, run)
     if not keeps_outcome:
@@ -284,6 +299,22 @@ def reopen(
     lend_again(tick, run, rows.values())
     leave_if_lost(tick, run, rows.values())
     tick.changes.pardoned.append(run.id)
+
+
+def _start_over(tick: Tick, course: Course, again: set[int], discarded: Collection[int]) -> None:
+    """Decide which tasks start from nothing when the tasks `again` run again.
+
+    A task resumes only if it is retried: it did not succeed, its work is not `discarded`, and nothing upstream of it
+    runs again. Downstream tasks that do not run again now are marked too, because they may be retried later.
+    """
+    rows = course.rows
+    first = {n for n in again if rows[n].state is State.SUCCEEDED or n in discarded or rows[n].parent in discarded}
+    first |= {n for need, n, _ in course.needs if need in again}
+    if not course.only_closes(again):
+        first |= course.closing
+    for n in sorted(_behind(course, first, lambda *_: True)):
+        if not _is_at_work(rows[n]):
+            tick.start_over(rows[n])
 
 
 def _begin_again(tick: Tick, row: TaskRow, *, has_needs: bool) -> None:
@@ -351,9 +382,12 @@ def with_another_list(course: Course, again: set[int], reshaped: Collection[int]
 
 def _items_again(
     tick: Tick, course: Course, again: set[int], anew: set[int], *, passed_over: Collection[int],
-    counted: Collection[int],
+    counted: Collection[int], discarded: Collection[int],
 ) -> set[int]:  # fmt: skip
-    """Reopen the maps among these tasks; return those of their items that ended badly, or all if the map succeeded."""
+    """Reopen the maps among these tasks, and return the items that run again.
+
+    These are the items that ended badly, or all items if the map succeeded or is among the `discarded` tasks.
+    """
     for n in anew & again:
         close_map(tick, course.rows[n].ref)  # it may wait since an earlier retry
     items: dict[int | None, list[TaskRow]] = defaultdict(list)
@@ -366,10 +400,10 @@ def _items_again(
     # A task that was revised may have been a map before.
     maps = {ref: one for ref, one in _maps(tick, ended).items() if is_map(course.rows[ref.n])}
     for ref, one in maps.items():
-        if ref.n in counted:
+        if ref.n in counted and ref.n not in discarded:
             continue
         ours = range(one.first, one.first + one.size)  # not those of an earlier list
-        everything = course.rows[ref.n].state is State.SUCCEEDED and ref.n not in partly
+        everything = ref.n in discarded or (course.rows[ref.n].state is State.SUCCEEDED and ref.n not in partly)
         found |= {row.n for row in items[ref.n] if row.n in ours and (everything or row.state in _ENDED_BADLY)}
     found |= _behind(course, found, lambda n, _: course.rows[n].parent is not None)
     first = {ref.n: one.first for ref, one in maps.items()}

@@ -69,6 +69,7 @@ def begin_anew(tick: Tick, row: TaskRow) -> None:
     """Let a task with `repeat` that a person runs again begin with its first iteration."""
     packed = json.loads(row.section)
     tick.rewrite(row, compact({**packed, "item": {**packed["item"], **FIRST}}), templated=True)
+    tick.start_over(row)
 
 
 def _begin_next(tick: Tick, row: TaskRow, packed: dict[str, Any], output: Json) -> None:
@@ -81,3 +82,4 @@ def _begin_next(tick: Tick, row: TaskRow, packed: dict[str, Any], output: Json) 
         boot=None, ordered_at=None, started_at=None, cause=as_approved(row), message=None, exit_code=None,
     )  # fmt: skip
     tick.rewrite(row, compact(packed), templated=True)
+    tick.start_over(row)

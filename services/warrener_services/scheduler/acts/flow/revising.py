@@ -130,8 +130,9 @@ def revise(
     _connect(tick, run, course, whole)
     gone = [rows[name] for name in revision.before if name in rows and name not in revision.after]
     taken_out = {row.n: partial(_take_out, tick, run, row) for row in gone if row.n in opened}
+    chosen = again if again and detail.get("tasks") else ()
     instead = {**taken_out, **(instead or {})}
-    reopen(tick, run, whole, opened, instead=instead, reshaped=reshaped, keeps_outcome=keeps_outcome)
+    reopen(tick, run, whole, opened, instead=instead, reshaped=reshaped, named=chosen, keeps_outcome=keeps_outcome)
     recall_outcome(tick, whole.rows.values(), [course.rows[n] for n in maps if looks_back(course.rows[n])])
     for n, items in course.items_among(course.rows).items():
         if n in maps:
@@ -290,6 +291,8 @@ def _reshape(tick: Tick, row: TaskRow, revision: Revision) -> None:
         close_map(tick, row.ref)
         forget_items(tick, row)
     like = revision.row_of(row.name)
+    if row.name in revision.reworked or is_said(row.policy, "outdated"):
+        tick.start_over(row)
     forget_passed(tick, row)
     if row.state is State.READY:
         tick.move(row, Move.HOLD, due_at=None)  # its place in the line depends on what changes

@@ -309,7 +309,7 @@ def may_begin(tick: Tick, row: TaskRow) -> bool:
 
 def _has_waited(tick: Tick, row: TaskRow, delay_s: float) -> bool:
     """Let a task wait once it could begin; return whether its delay is over."""
-    if row.attempt or row.ready_at is not None:
+    if row.can_resume or row.ready_at is not None:
         return True  # its first try has begun, or it comes back from its delay
     tick.note(row)
     row.ready_at, row.due_at = tick.now, tick.now + timedelta(seconds=delay_s)

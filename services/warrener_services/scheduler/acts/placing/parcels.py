@@ -129,6 +129,8 @@ def _order_json(tick: Tick, row: TaskRow, before: str | None, *, claim: bool) ->
     within = "" if row.project == DEFAULT_PROJECT else f',"project":"{row.project}"'
     progress = f',"progress":{json.dumps(before)}' if before else ""
     own = f'"run":"{row.run}","n":{row.n},"attempt":{row.attempt}{token}{isolated}{within}{progress}'
+    if row.first_attempt is not None:
+        own += f',"first_attempt":{row.first_attempt}'
     if claim and row.kind == Kind.JOB and '"code":' in section:
         own += _code_at(tick, json.loads(section).get("code"))
     return f'{{{own},{same},"body":{section}}}'

@@ -177,7 +177,7 @@ def test_a_map_that_runs_again_begins_no_more_items_first(rig: Rig, caller: Hand
         rig.wait(seconds=6)
     rig.deliver(caller.beat())
     assert rig.run(run).tasks == 3
-    end(rig, caller, *(f"each[{n}]" for n in range(1, 9)))
+    end(rig, caller, *(f"each[{n}]" for n in range(9)))
     assert (rig.run(run).state, rig.run(run).tasks) == (RunState.SUCCEEDED, 10)
 
 
