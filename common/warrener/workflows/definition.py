@@ -38,7 +38,7 @@ from warrener.workflows.fields.date_formats import constant_date_formats
 from warrener.workflows.fields.params import Param, fill_params
 from warrener.workflows.fields.policy import Policy
 from warrener.workflows.fields.task_fields import WrittenTask, family_of
-from warrener.workflows.graph.aftermath import with_aftermath
+from warrener.workflows.graph.aftermath import cached_with_cleanup, with_aftermath
 from warrener.workflows.graph.branches import Edges, ways_of, wrong_closing
 from warrener.workflows.graph.edges import AskedNames, asked_by, circle_among, edges_of, template_texts
 from warrener.workflows.graph.races import races
@@ -110,6 +110,8 @@ class Definition:
     classes: frozenset[str]
     """The same for classes."""
     concurrency: fields.Concurrency | None
+    uses_cache: bool
+    """Whether one of its tasks has `cache`, including the tasks of the workflows that it runs."""
     _tasks: tuple[ParsedTask, ...] = field(repr=False)
 
     @classmethod
@@ -197,7 +199,7 @@ class Definition:
         return cls(
             workflow.name, workflow.version, _digest(definition, children), definition, workflow.params, closing,
             workflow.on_failure, workflow.groups, children, whole, _limits(tasks, children),
-            _classes(tasks, children), workflow.concurrency, tasks,
+            _classes(tasks, children), workflow.concurrency, _uses_cache(workflow.tasks, children), tasks,
         )  # fmt: skip
 
     @property
@@ -274,6 +276,13 @@ def _limits(tasks: Sequence[ParsedTask], children: Mapping[str, Definition]) -> 
     own = {use for lane in {task.plan.lane for task in tasks} for use in uses_of(limits_in(lane))}
     own.update(use._replace(name=family_of(use.name)) for task in tasks for use in task.plan.open_limits)
     return frozenset(own).union(*(child.limits for child in children.values()))
+
+
+def _uses_cache(tasks: Sequence[WrittenTask], children: Mapping[str, Definition]) -> bool:
+    return any(
+        children[task.section["name"]].uses_cache if task.kind is Kind.WORKFLOW else "cache" in task.data
+        for task in tasks
+    )
 
 
 def _classes(tasks: Sequence[ParsedTask], children: Mapping[str, Definition]) -> frozenset[str]:
@@ -368,6 +377,7 @@ def _parse_tasks(
                 task.section["digest"] = child.digest
     if not problems:
         ways = ways_of(workflow.tasks, edges, problems)
+        problems.extend(cached_with_cleanup(workflow.tasks, {name for name, one in children.items() if one.uses_cache}))
         problems.extend(wrong_closing(workflow.tasks, workflow.closing, edges))
         if not problems and ways is not None:
             problems.extend(races(workflow.tasks, edges, ways, workflow.groups))

@@ -87,9 +87,13 @@ class Course:
 
     @property
     def taking_back(self) -> set[int]:
-        """The cleanup tasks that have begun, by themselves or by an item, and were not needless since."""
+        """The cleanup tasks that have begun, by themselves or by an item, and were not needless since.
+
+        One that waits for its needs again does not count: its task was reopened together with it.
+        """
         worked = [row for row in self.rows.values() if row.attempt and takes_back(row) and not is_reader(row)]
         begun = {row.n for row in worked} | {row.parent for row in worked if row.parent is not None}
+        begun = {n for n in begun if not is_joining(self.rows[n])}
         return {n for n in begun if (self.rows[n].state, self.rows[n].cause) != (State.SKIPPED, SkipReason.NEED)}
 
     @property
@@ -114,11 +118,29 @@ class Course:
         return all_behind(begin if self.only_closes(begin) else begin | closing, behind.__getitem__)
 
     def with_aftermath(self, tasks: set[int]) -> set[int]:
-        """Return these tasks, their clean-ups, and the closing tasks."""
-        if self.only_closes(tasks):
-            return tasks
-        own = {n for need, n, on in self.needs if need in tasks and on == BEGAN}
-        return tasks | own | self.closing
+        """Return the least that has to run for these tasks to run again: see `with_resources`, and `finally`."""
+        return tasks if self.only_closes(tasks) else self.with_resources(tasks) | self.closing
+
+    def with_resources(self, tasks: set[int]) -> set[int]:
+        """Return these tasks, the cleanups that wait for them, and what those cleanups have already torn down.
+
+        The tasks between a re-created resource and its user are included, since they order the two.
+        """
+        followers: dict[int, list[int]] = defaultdict(list)
+        needs: dict[int, list[int]] = defaultdict(list)
+        for need, n, _ in self.needs:
+            followers[need].append(n)
+            needs[n].append(need)
+        started, cleanups = self.taking_back, {n for n, row in self.rows.items() if takes_back(row)}
+        creator = {n: need for need, n, condition in self.needs if condition == BEGAN and n in started}
+        work = tasks - cleanups
+        while True:
+            found = all_behind(work, lambda n: cleanups.intersection(followers[n]))
+            remade = {creator[n] for n in found & creator.keys()}
+            between = all_behind(remade, followers.__getitem__) & all_behind(work, needs.__getitem__)
+            if remade | between <= work:
+                return tasks | found
+            work |= remade | between
 
     def items_among(self, tasks: Iterable[int]) -> dict[int, list[TaskRow]]:
         """Return the items among these tasks, by the numbers of their maps."""

@@ -107,6 +107,8 @@ def revise(
     opened = {revision.after[name].n for name in revision.changed - begun}
     if again is not None:
         opened |= whole.from_there({*again, *(rows[name].n for name in reworked & begun if not instead)})
+    if (torn_down := whole.torn_down - opened) and torn_down & (needed := whole.with_resources(opened)):
+        opened = needed  # a new or changed task uses something that was cleaned up
     keeps_outcome = again is None
     if whole.closing and (run.closing is None or run.finished_at) and opened - whole.closing:
         opened |= whole.closing  # the run goes on, and ends anew
