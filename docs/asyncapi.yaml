@@ -2892,6 +2892,12 @@ components:
           maxLength: 110
           title: Progress
           type: string
+        first_attempt:
+          default: 1
+          maximum: 2147483647
+          minimum: 1
+          title: First Attempt
+          type: integer
         code_at:
           anyOf:
           - $ref: '#/components/schemas/PackAddress'

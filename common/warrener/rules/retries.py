@@ -278,8 +278,11 @@ class Retry(BaseModel):
     grow: Grow | None = None
     change: Change = Field(default={}, max_length=_MOST_NAMED)
     """By cause, parameters that the tries after it have instead of the run's."""
-    child: Literal["resume", "fresh"] = "resume"
-    """Whether the run that works for the task goes on with what failed there, or another one begins."""
+    child: Literal["resume", "fresh", "always_resume"] = "resume"
+    """Whether a retry resumes the task's failed inner run or starts a new one.
+
+    `always_resume` also resumes it after an upstream task has run again.
+    """
 
     @model_validator(mode="before")
     @classmethod

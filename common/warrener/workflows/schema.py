@@ -433,8 +433,8 @@ _DEFS: Schema = {
                     "on": _causes("The causes of failure that are tried again: of the part that decided."),
                     "not_on": _causes("The causes that are not, even if `on` has them."),
                     "child": {
-                        "enum": ["resume", "fresh"],
-                        "description": "Of a task with workflow: whether its run goes on, or another one begins.",
+                        "enum": ["resume", "fresh", "always_resume"],
+                        "description": "Whether a retry resumes the inner run of a task with workflow.",
                     },
                     "change": _map(
                         {"type": "object"},

@@ -32,7 +32,9 @@ def between_scripts(workflow: str, parts: Mapping[str, Json]) -> dict[str, Json]
         tasks["pre"] = {"job": {"shell": before["shell"], "env": dict(FOLDER_ENV)}}
         if "skip_exit" in before:
             tasks["pre"]["abort_on"] = {"exit": before["skip_exit"], "as": "succeeded"}
-    tasks["dag"] = {"needs": ["pre"], **running(workflow)} if before else running(workflow)
+    tasks["dag"] = running(workflow)
+    if before:  # DAGMan keeps the finished nodes of a failed sub-DAG although its PRE script runs again
+        tasks["dag"] = {"needs": ["pre"], "retry": {"child": "always_resume"}, **running(workflow)}
     if after := parts.get("after"):
         job = {"shell": after["shell"], "env": FOLDER_ENV | _RETURN_ENV}
         # A cleanup task waits only for direct dependants, so `post` names `pre` too.

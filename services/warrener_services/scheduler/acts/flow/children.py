@@ -47,7 +47,7 @@ def begin_child(tick: Tick, row: TaskRow) -> None:
     """
     loaded = tick.tx.runs.child_of(row.ref)
     before = None if loaded is None else tick.runs.fresh(loaded)
-    resumes = policy_of(row.policy).retry.child == "resume"
+    resumes = policy_of(row.policy).retry.child != "fresh"
     if before is None:
         child = _new_child(tick, row)
     elif row.can_resume and before.state in _GOING_ON:

@@ -11,6 +11,7 @@ from operator import itemgetter
 
 from warrener.errors import Cause
 from warrener.ids import TaskRef
+from warrener.kinds import Kind
 from warrener.rules.behind import all_behind
 from warrener.rules.joins import BEGAN, EACH, Join, Verdict, verdict_on
 from warrener.runs import COUNTS_AS_CANCELLED, HALTED, RunMove
@@ -323,20 +324,26 @@ def reopen(
     tick.changes.pardoned.append(run.id)
 
 
-def _start_over(tick: Tick, course: Course, again: set[int], discarded: Collection[int]) -> None:
+def _start_over(tick: Tick, course: Course, again: set[int], discarded: set[int]) -> None:
     """Decide which tasks start from nothing when the tasks `again` run again.
 
     A task resumes only if it is retried: it did not succeed, its work is not `discarded`, and nothing upstream of it
     runs again. Downstream tasks that do not run again now are marked too, because they may be retried later.
     """
     rows = course.rows
-    first = {n for n in again if rows[n].state is State.SUCCEEDED or n in discarded or rows[n].parent in discarded}
-    first |= {n for need, n, _ in course.needs if need in again}
+    not_retried = {n for n in again if rows[n].state is State.SUCCEEDED or discarded & {n, rows[n].parent}}
+    followers = {n for need, n, _ in course.needs if need in again}
     if not course.only_closes(again):
-        first |= course.closing
-    for n in sorted(_behind(course, first, lambda *_: True)):
+        followers |= course.closing
+    downstream = {n for n in _behind(course, followers, lambda *_: True) if not _always_resumes(rows[n])}
+    for n in sorted(not_retried | downstream):
         if not _is_at_work(rows[n]):
             tick.start_over(rows[n])
+
+
+def _always_resumes(row: TaskRow) -> bool:
+    is_unfinished = row.kind == Kind.WORKFLOW and row.state is not State.SUCCEEDED
+    return is_unfinished and policy_of(row.policy).retry.child == "always_resume"
 
 
 def _begin_again(tick: Tick, row: TaskRow, *, has_needs: bool) -> None:
