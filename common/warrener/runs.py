@@ -17,7 +17,7 @@ from warrener.states import State
 class RunState(StrEnum):
     """The state of a run."""
 
-    ACCEPTED = "accepted"  # committed; no scheduler has written all of its tasks yet
+    ACCEPTED = "accepted"  # it waits for admission, or no scheduler has written all of its tasks yet
     RUNNING = "running"
     CANCELLING = "cancelling"  # wanted gone; some attempt is still out
     SUCCEEDED = "succeeded"
@@ -35,12 +35,14 @@ class RunMove(StrEnum):
     CONFIRM_CANCEL = "confirm_cancel"  # none of its tasks goes on, and some were cancelled
     REOPEN = "reopen"  # a person retries the run
     REPLAN = "replan"  # the same for a run that ended before it had tasks
+    QUEUE = "queue"  # a person restarts the run, and it has to pass admission first
 
 
 S, M = RunState, RunMove
 
 RUN_MOVES: dict[tuple[RunState, RunMove], RunState] = {
     (S.ACCEPTED, M.EXPAND): S.RUNNING,
+    (S.ACCEPTED, M.SUCCEED): S.SUCCEEDED,  # a queued restart returns to its previous end
     (S.ACCEPTED, M.FAIL): S.FAILED,  # it cannot be planned
     (S.ACCEPTED, M.CONFIRM_CANCEL): S.CANCELLED,  # it has no tasks yet
     (S.RUNNING, M.CANCEL): S.CANCELLING,
@@ -52,10 +54,13 @@ RUN_MOVES: dict[tuple[RunState, RunMove], RunState] = {
     (S.CANCELLING, M.FAIL): S.FAILED,
     (S.CANCELLING, M.CONFIRM_CANCEL): S.CANCELLED,
     (S.SUCCEEDED, M.REOPEN): S.RUNNING,
+    (S.SUCCEEDED, M.QUEUE): S.ACCEPTED,
     (S.FAILED, M.REOPEN): S.RUNNING,
     (S.FAILED, M.REPLAN): S.ACCEPTED,
+    (S.FAILED, M.QUEUE): S.ACCEPTED,
     (S.CANCELLED, M.REOPEN): S.RUNNING,
     (S.CANCELLED, M.REPLAN): S.ACCEPTED,
+    (S.CANCELLED, M.QUEUE): S.ACCEPTED,
 }
 
 FINAL = frozenset({S.SUCCEEDED, S.FAILED, S.CANCELLED})

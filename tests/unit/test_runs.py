@@ -35,7 +35,7 @@ def test_a_run_moves_as_the_table_says_and_no_other_way(state: RunState, what: R
 
 
 def test_only_a_wish_leaves_an_end() -> None:
-    assert {what for (state, what) in RUN_MOVES if state in FINAL} == {RunMove.REOPEN, RunMove.REPLAN}
+    assert {what for (state, what) in RUN_MOVES if state in FINAL} == {RunMove.REOPEN, RunMove.REPLAN, RunMove.QUEUE}
 
 
 @given(failed=COUNTS, cancelled=COUNTS, state=st.sampled_from([RunState.RUNNING, RunState.CANCELLING]))

@@ -199,16 +199,9 @@ class Client(Calling, DeploymentQuestions, Pages):
     def retry_many(self, runs: Sequence[str | Identified]) -> list[Intended]:
         """Retry up to 10,000 runs, by id or as submitted; each answer has a problem if there is one.
 
-        This waits a moment until they have begun again, as `retry` does.
+        Like `retry`, this waits a moment for the schedulers. A retry that is queued or still undecided has `pending`.
         """
-        began_s = time.monotonic()
-        told = [answers.read(Intended, one) for one in self._ask(requests.intend("retry", runs))]
-        over = [one.run for one in told if not one.problem]
-        while over and (since_s := time.monotonic() - began_s) < requests.RETRY_SEEN_S:
-            over = requests.over_for(since_s, self.ends(over))
-            if over:
-                time.sleep(requests.RETRY_LOOK_S)
-        return told
+        return [answers.read(Intended, one) for one in self._ask(requests.intend("retry", runs))]
 
     def rerun(
         self,

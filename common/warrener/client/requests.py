@@ -27,7 +27,6 @@ from warrener.values.json_text import Json, compact, in_letters
 from warrener.values.problems import in_words, not_json, sentences
 
 if TYPE_CHECKING:
-    from warrener.messages.run_ends import RunEnd
     from warrener.workflows.python.builder import Workflow
 
 
@@ -39,9 +38,6 @@ LONG_POLL_S = 20.0
 IN_FLIGHT = 1_000
 """How many calls of a `map` are under way at a time, unless it is told otherwise."""
 CLOSED = "the client is closed, and makes no more calls"
-RETRY_SEEN_S, RETRY_LOOK_S = 3.0, 0.05
-"""How long a client waits until retried runs move, and how often it looks at many. The intents are committed in any
-case."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,11 +182,6 @@ def results(runs: Sequence[str], wait_s: float) -> Ask:
     """Ask for the results of those runs that are over, and wait that long for the first."""
     body = {"runs": _ids(runs), "wait": wait_s}
     return Ask("POST", path_of("runs", "results"), body=body, timeout_s=TIMEOUT_S + wait_s)
-
-
-def over_for(since_s: float, ends: Sequence[RunEnd]) -> list[str]:
-    """Return the runs that have been over for this long, and so did not begin again after their retry."""
-    return [one.run for one in ends if one.over_s is not None and one.over_s >= since_s]
 
 
 def _ids(runs: Sequence[str | Identified]) -> list[Json]:

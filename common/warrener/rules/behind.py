@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from typing import TypeVar
+
+T = TypeVar("T", int, str)
 
 
-def all_behind(begin: Iterable[int], behind: Callable[[int], Iterable[int]]) -> set[int]:
+def all_behind(begin: Iterable[T], behind: Callable[[T], Iterable[T]]) -> set[T]:
     """Return these tasks and all that can be reached from them; `behind` tells what follows one directly."""
-    found, left = set[int](), list(begin)
+    found, left = set[T](), list(begin)
     while left:
         n = left.pop()
         if n not in found:

@@ -75,6 +75,7 @@ class Changes:
     handled: list[tuple[str, datetime]] = field(default_factory=list)  # ids of messages, for the inbox
     wanted: list[Wish] = field(default_factory=list)  # intents for other owners
     done: list[int] = field(default_factory=list)  # intents that were carried out
+    deferred: Sequence[tuple[int, bool]] = ()  # ids of intents, each with whether it is deferred from now on
     interventions: list[Intervention] = field(default_factory=list)  # what came of them
     logs: Sequence[LogPiece] = ()
     strays: list[Stray] = field(default_factory=list)

@@ -12,9 +12,9 @@ from warrener.store.runs import RunRow
 
 What = Literal[
     "cancel", "retry", "rerun", "skip", "pause", "resume", "approve", "reject", "halt", "change", "add", "rescue",
-    "release", "reline", "lend",
+    "release", "reline", "lend", "admit",
 ]  # fmt: skip
-"""The kinds of intents. Schedulers ask for `halt`, `release`, `reline` and `lend` themselves."""
+"""The kinds of intents. Schedulers ask for `halt`, `release`, `reline`, `lend` and `admit` themselves."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,6 +27,8 @@ class Intent:
     reason: str | None = None
     detail: str | None = None
     who: str | None = None
+    deferred: bool | None = None
+    """Whether it is put aside until its run is admitted."""
 
 
 REOPENING = frozenset({"retry", "rerun", "skip"})
@@ -80,11 +82,15 @@ class Intents(Protocol):
     """The intents that no owner has carried out yet, and the interventions that came of the others."""
 
     def pending(self, shards: Collection[int], limit: int) -> Sequence[Intent]:
-        """Return the intents for these shards, oldest first."""
+        """Return the intents for these shards that are not deferred, oldest first."""
         ...
 
     def of_run(self, run: RunId) -> Sequence[Intent]:
         """Return the intents for one run, oldest first."""
+        ...
+
+    def with_ticket(self, runs: Collection[RunId], ticket: str) -> tuple[Sequence[Intent], Sequence[Intervention]]:
+        """Return the intents of some runs that have a ticket, and the interventions that came of the others."""
         ...
 
     def interventions(self, run: RunId) -> Sequence[Intervention]:

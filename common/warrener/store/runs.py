@@ -6,7 +6,7 @@ import hmac
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import NamedTuple, Protocol
+from typing import Literal, NamedTuple, Protocol
 
 from warrener.ids import DEFAULT_PROJECT, RunId, RunKey, TaskRef
 from warrener.runs import FINAL, RunState
@@ -45,11 +45,13 @@ class RunRow:
     concurrency: str | None = None
     most_runs: int | None = None
     when_full: str | None = None
+    """The policy of its `concurrency`. A run of a backfill has none: it waits, and neither replaces nor is replaced."""
     notify: str | None = None
     """The occasions on which its owner is told, with blanks between."""
     blocked: bool | None = None
+    """True while it waits for its time or for admission, False once it is admitted, None before a decision."""
     origin: str | None = None
-    """Of a run that a fire has started: the id of its backfill, or an empty text."""
+    """What started it, if that bounds its runs: an empty text for a schedule, a backfill's id, or a trigger's name."""
     counts_from: datetime | None = None
     """The moment from which deadlines and graces count, if not its acceptance: logical time, `not_before`, or retry."""
     not_before: datetime | None = None
@@ -57,6 +59,15 @@ class RunRow:
     expires_at: datetime | None = None
     cancelled_by_operator: bool | None = None
     """Whether an operator has cancelled the run since it last started. Cleared when the run ends."""
+    origin_max: int | None = None
+    """How many runs of its backfill or trigger may be active. For a schedule, the current `overlap` applies."""
+    waits_for: Literal["quota", "origin"] | None = None
+    """The admission check that it has to pass next, if that comes before the check of its `concurrency` key."""
+    queue_priority: int | None = None
+    """Its priority among the runs that wait for admission."""
+    previous_state: RunState | None = None
+    """While it waits to restart: the state in which it had ended. `previous_finished_at` is the time of that end."""
+    previous_finished_at: datetime | None = None
     revised: bool = field(default=False, init=False)
     """Whether its definition, its parameters or its priority have changed since it was read."""
 
@@ -74,6 +85,11 @@ class RunRow:
     def reopens(self) -> bool:
         """Whether it has ended, and is about to go on in parts; it is paused until then."""
         return self.state in FINAL and self.paused_at is not None
+
+    @property
+    def is_over(self) -> bool:
+        """Whether it has ended, and is not being reopened."""
+        return self.state in FINAL and self.paused_at is None
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,14 +215,22 @@ class Runs(Protocol):
         ...
 
     def concurrent(self, key: str, limit: int) -> Sequence[RunRow]:
-        """Return unfinished runs with a key of `concurrency`: those that go on, the blocked, and the undecided.
+        """Return the runs that hold or want a `concurrency` key: the admitted, the blocked, and the undecided.
 
-        Of each of these there are the first `limit`, the oldest first.
+        Returns at most `limit` of each: the oldest, and of blocked runs those with the highest priority first.
         """
         ...
 
+    def queued(self, shards: Collection[int], after: str, limit: int) -> Sequence[RunRow]:
+        """Return blocked runs that restart or have an origin, in the order of their ids, starting after an id."""
+        ...
+
+    def is_any_working(self, ids: Collection[RunId]) -> bool:
+        """Return whether one of these runs has a task that is at work, or that can start without another event."""
+        ...
+
     def open_by_owner(self) -> dict[str, int]:
-        """Count the unfinished runs of each owner, without those that work for others."""
+        """Count the unfinished runs of each owner, except inner runs and restarts that wait for the quota."""
         ...
 
     def load(self, ids: Collection[RunId]) -> dict[RunId, RunRow]: ...

@@ -147,6 +147,20 @@ class BackfillRow:
     """Then `existing` counts all logical times that it leaves out."""
 
 
+class OriginSlot(NamedTuple):
+    """A run that holds or wants a slot of its schedule, backfill or trigger.
+
+    `is_granted`: an `admit` intent gives it a slot, which the run has not taken yet.
+    """
+
+    run: RunId
+    schedule: str
+    origin: str
+    waits_for: str | None
+    queue_priority: int | None
+    is_granted: bool
+
+
 class Schedules(Protocol):
     """Deployed workflows and their backfills."""
 
@@ -185,6 +199,10 @@ class Schedules(Protocol):
 
     def going(self, names: Collection[str]) -> Mapping[tuple[str, str], Sequence[RunId]]:
         """Return unfinished runs by schedule and origin; those of a person count as the clock's."""
+        ...
+
+    def slots(self, names: Collection[str]) -> Sequence[OriginSlot]:
+        """Return the slots of some deployed workflows from one snapshot. A run with a grant can appear twice."""
         ...
 
     def open_backfills(self, names: Collection[str]) -> Sequence[BackfillRow]:

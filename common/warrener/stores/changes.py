@@ -77,10 +77,12 @@ _TASK = tuple(column.name for column in tasks.c if column is not tasks.c.changed
 _RULED = ("closing", "on_failure", "outcome", "blocked", "cancelled_by_operator")
 _SUBMITTED = ("task_class", "concurrency", "most_runs", "when_full", "notify")
 _TIMED = ("counts_from", "not_before", "expires_at")
+_QUEUED = ("waits_for", "queue_priority", "previous_state", "previous_finished_at")
 _SCHEDULE = ("name", "cursor", "next_at", "due_at", "waiting", "filled_to", "is_troubled")
 _BACKFILL = ("id", "cursor", "started", "existing", "refused", "finished_at")
 _RUN_CHANGES = (
     "state", "tasks", "unfinished", "failed", "cancelled", "site", "finished_at", "paused_at", *_RULED, *_TIMED,
+    *_QUEUED,
 )  # fmt: skip
 _TASK_CHANGES = (
     "state", "unmet", "level", "ready_at", "due_at", "attempt", "tries", "worker", "boot", "ordered_at", "started_at",
@@ -206,14 +208,14 @@ _PARTS = (
     _rows("definitions", workflows, once=True),
     _Edit("new_runs", "insert", runs, _RUN, attrgetter(*_RUN),
           sparse=(("project",), ("paused_at",), _RULED, ("groups",), ("parent", "parent_n"), _SUBMITTED, _TIMED,
-                  ("origin",))),
+                  ("origin", "origin_max"), _QUEUED)),
     _Edit("new_tasks", "insert", tasks, _TASK, _attributes(_TASK),
           sparse=(_HELD + _ENDED + _FAILED, ("project",), _BRANCHED, ("parent",))),
     _rows("needs", needs, tuple, sparse=(("condition",),)),
     _Edit("tasks", "update", tasks, ("run", "n", "state", "attempt", *_TASK_CHANGES, "lane", *_REWRITTEN), _change,
           guards=4, sparse=(("lane",), ("worker",), ("boot",), _ENDED, _FAILED, _BRANCHED, _REWRITTEN)),
     _Edit("runs", "update", runs, ("id", *_RUN_CHANGES, *_REVISED), _changed_run, guards=1,
-          sparse=(("paused_at",), _RULED, _TIMED, _REVISED)),
+          sparse=(("paused_at",), _RULED, _TIMED, _QUEUED, _REVISED)),
     _Edit("cut", "delete", needs, ("run", "upstream", "n"), tuple),
     _rows("edges", needs, tuple, anew=True),
     _Edit("old_items", "delete", items, ("run", "n", "first"), tuple),
@@ -226,9 +228,10 @@ _PARTS = (
     _rows("posted", outbox, _outgoing),
     _Edit("sent", "delete", outbox, ("message_id",), lambda one: (one,)),
     _rows("handled", inbox, tuple),
-    _rows("wanted", intents, lambda one: (shard_of(one.run), *one)),
+    _rows("wanted", intents, lambda one: (shard_of(one.run), *one, None)),
     _rows("interventions", interventions),
     _Edit("done", "delete", intents, ("id",), lambda one: (one,)),
+    _Edit("deferred", "update", intents, ("id", "deferred"), tuple, guards=1),
     _rows("logs", logs, anew=True, longer="text"),
     _rows("strays", strays),
     _rows("parked", parked, _parked, once=True),

@@ -106,8 +106,12 @@ HAS_DEADLINE = text("deadline_at < 253370764800000000 AND finished_at IS NULL") 
 """The conditions of partial indexes. Queries use them word for word: a bound parameter would hide the index."""
 
 IS_ACCEPTED = text("state = 'accepted' AND blocked IS NOT TRUE")
-IS_CONCURRENT = text("concurrency IS NOT NULL AND finished_at IS NULL")
-IS_FIRED = text("origin IS NOT NULL AND finished_at IS NULL")
+# An ended run that is paused is being reopened in parts, and holds its slots meanwhile.
+IS_CONCURRENT = text("concurrency IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
+IS_FIRED = text("origin IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
+IS_QUEUED = text("blocked IS TRUE AND finished_at IS NULL AND (previous_state IS NOT NULL OR origin IS NOT NULL)")
+IS_PENDING = text("deferred IS NOT TRUE")
+IS_GRANT = text("what = 'admit'")
 IS_WAITING = text("state = 'waiting'")
 IS_OPEN = text("is_open")
 
@@ -227,12 +231,18 @@ runs = Table(
     Column("most_runs", Integer),  # how many runs with that key go on at once
     Column("when_full", Text),
     Column("notify", Text),  # the occasions on which its owner is told, with blanks between
-    Column("blocked", Boolean),  # whether it waits for its time, or for others with its key; none: undecided
-    Column("origin", Text),  # if a fire has started it: its backfill, or an empty text
+    Column("blocked", Boolean),  # whether it waits for its time or for admission; null: undecided
+    Column("origin", Text),  # an empty text for a schedule, the id of a backfill, or the name of a trigger
     Column("counts_from", Moment),  # the beginning of its deadlines; none: when its tasks were made
     Column("not_before", Moment),
     Column("expires_at", Moment),
     Column("cancelled_by_operator", Boolean),  # if true, the next cancel by an operator also stops finally and cleanup
+    Column("origin_max", Integer),  # how many runs of its backfill or trigger may be active
+    Column("waits_for", Text),  # quota or origin: its next admission check
+    Column("queue_priority", SmallInteger),
+    Column("previous_state", Text),  # while it waits to restart
+    Column("previous_finished_at", Moment),
+    _partial("runs_queued", IS_QUEUED, "id"),
     _partial("runs_not_before", text("not_before IS NOT NULL"), "not_before"),
     _partial("runs_expires_at", text("expires_at IS NOT NULL"), "expires_at"),
     Index("runs_times", "workflow", "logical_time", "accepted_at"),
@@ -553,7 +563,10 @@ intents = Table(
     Column("reason", Text),
     Column("detail", Text),  # the tasks that are meant, and how, as JSON
     Column("who", Text),
-    Index("intents_shard", "shard", "id"),
+    Column("deferred", Boolean),  # until its run is admitted
+    _partial("intents_shard", IS_PENDING, "shard", "id"),
+    _partial("intents_grants", IS_GRANT, "id"),
+    Index("intents_run", "run", "id"),
 )
 
 interventions = Table(

@@ -7,11 +7,12 @@ its intervention keeps: so two people who want the same at the same moment get e
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
+from functools import partial
 
 from warrener.client.views.interventions import InterventionAsked
-from warrener.client.views.runs import Intervened, RunView
+from warrener.client.views.runs import Intended, Intervened, RunView
 from warrener.errors import Conflict, Unavailable
 from warrener.ids import RunId, new_token
 from warrener.runtime.crash import crash_point, register
@@ -48,39 +49,65 @@ async def intend(
         tx.write(Changes(wanted=[Wish(run.id, what, *wish)]))
         return run, _view(tx, run), any(one.shard == run.shard and one.owner for one in tx.shards.all())
 
-    run, before, has_scheduler = await gateway.write(write)
+    run, view, has_scheduler = await gateway.write(write)
     crash_point("gateway.intended")
     gateway.wake({run.shard})
-    if has_scheduler and (after := await _awaited(gateway, run.id, ticket)) is not None:
-        return Intervened(**dict(after), ticket=ticket)
-    cause = "its scheduler needs more time" if has_scheduler else "the run has no scheduler now"
-    pending = (
-        f"The request is stored, but not carried out yet: {cause}. It may still be refused;"
-        f" `warrener status {run.id}` will show what came of it."
-    )
-    return Intervened(**dict(before), ticket=ticket, pending=pending)
+    outcome = (await await_outcomes(gateway, [run.id], ticket, has_scheduler=has_scheduler))[run.id]
+    if outcome.problem:
+        raise Conflict(outcome.problem)
+    with suppress(Unavailable):  # the intent is stored: a client that was told to repeat would store another
+        if has_scheduler:
+            view = await gateway.read(lambda tx: _view(tx, find_run(tx, run.id)))
+    return Intervened(**dict(view), ticket=ticket, pending=outcome.pending)
 
 
-async def _awaited(gateway: Gateway, run: RunId, ticket: str) -> RunView | None:
-    """Return the run after the intent of a ticket; None if that takes too long. Raises Conflict if it is refused."""
+async def await_outcomes(
+    gateway: Gateway, runs: Collection[RunId], ticket: str, *, has_scheduler: bool
+) -> dict[RunId, Intended]:
+    """Wait up to `PATIENCE_S` until the schedulers have carried out, queued or refused the intents with a ticket.
+
+    Args:
+        gateway: The gateway that stored the intents.
+        runs: The runs that have an intent with this ticket.
+        ticket: The ticket in the detail of the intents.
+        has_scheduler: Whether a scheduler owns one of these runs. If none does, this returns at once.
+
+    Returns:
+        The outcome for each run. It has a `problem` if the intent was refused, and `pending` if it is still stored.
+    """
     clock = asyncio.get_running_loop().time
     until, pause_s = clock() + PATIENCE_S, _FIRST_PAUSE_S
-    while clock() < until and not gateway.watch.closed:
+    outcomes: dict[RunId, Intended] = {}
+    while has_scheduler and (left := {*runs} - outcomes.keys()) and clock() < until and not gateway.watch.closed:
         await asyncio.sleep(pause_s)
         pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
         with suppress(Unavailable):  # the intent is stored: a client that was told to repeat would store another
-            if (after := await gateway.read(lambda tx: _after(tx, run, ticket))) is not None:
-                return after
-    return None
+            outcomes |= await gateway.read(partial(_outcomes, left, ticket))
+    cause = "its scheduler needs more time" if has_scheduler else "the run has no scheduler now"
+    for run in {*runs} - outcomes.keys():
+        pending = (
+            f"The request is stored, but not carried out yet: {cause}. It may still be refused;"
+            f" `warrener status {run}` will show what came of it."
+        )
+        outcomes[run] = Intended(run=run, pending=pending)
+    return outcomes
 
 
-def _after(tx: Transaction, run: RunId, ticket: str) -> RunView | None:
-    if any(ticket in (one.detail or "") for one in tx.intents.of_run(run)):
-        return None
-    for one in tx.intents.interventions(run):
-        if one.problem and ticket in (one.detail or ""):
-            raise Conflict(f"run {run} stays as it is: {one.problem}")
-    return _view(tx, find_run(tx, run))
+def _outcomes(runs: set[RunId], ticket: str, tx: Transaction) -> dict[RunId, Intended]:
+    """Return the outcomes that are known by now."""
+    intents, interventions = tx.intents.with_ticket(runs, ticket)
+    outcomes = {run: Intended(run=run) for run in runs - {one.run for one in intents}}
+    for run in tx.runs.load([one.run for one in intents if one.deferred]).values():
+        if run.blocked:
+            pending = (
+                f"Run {run.id} is queued, and restarts as soon as its concurrency bounds have room;"
+                f" `warrener why {run.id}` says what it waits for."
+            )
+            outcomes[run.id] = Intended(run=run.id, pending=pending)
+    for one in interventions:
+        if one.problem:
+            outcomes[one.run] = Intended(run=one.run, problem=f"run {one.run} stays as it is: {one.problem}")
+    return outcomes
 
 
 def _view(tx: Transaction, run: RunRow) -> RunView:

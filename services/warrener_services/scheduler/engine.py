@@ -21,8 +21,8 @@ from warrener.messages.wire import Body, decode
 from warrener.states import HELD, State
 from warrener.store import Changes, Transaction
 from warrener.store.tasks import TaskChange, TaskRow
+from warrener_services.scheduler.acts.admission import admit_next
 from warrener_services.scheduler.acts.heartbeats import ask_for_attributes
-from warrener_services.scheduler.acts.placing.concurrency import admit_next
 from warrener_services.scheduler.tick.admin_files import read_scheduling_file
 
 from .acts.claims import on_claims, settle_early

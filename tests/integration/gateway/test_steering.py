@@ -44,19 +44,6 @@ async def test_thousands_of_runs_are_cancelled_in_one_request(client: AsyncClien
     assert {bool(one.problem) for one in await client.retry_many(runs)} == {True}
 
 
-async def test_runs_that_are_retried_together_have_begun_again_when_the_answer_comes(
-    client: AsyncClient, store: Store
-) -> None:
-    failed, running = [run.id for run in await client.submit_many(WORKFLOW, [RunAsked(), RunAsked()], owner="ada")]
-    await set_state(store, failed, "failed")
-    retrying = asyncio.create_task(client.retry_many([failed, running]))
-    intents = await until(lambda: store.read(lambda tx: tx.intents.pending(range(16), 10)))
-    assert [(intent.run, intent.what) for intent in intents] == [(failed, "retry")]
-    assert not retrying.done()
-    await set_state(store, failed, "running")
-    assert [(one.run, "still accepted" in one.problem) for one in await retrying] == [(failed, False), (running, True)]
-
-
 async def test_a_command_cancels_many_runs_in_one_request(
     client: AsyncClient, settings: Settings, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -117,6 +117,7 @@ class Intended(View):
 
     run: Text
     problem: Text = Field(default="", description="Why the request had no effect on this run.")
+    pending: Text = Field(default="", description="Why a stored retry is not carried out yet; empty if it is.")
 
 
 class RunResult(View):

@@ -20,7 +20,7 @@ from warrener.framework.overruns import in_time
 from warrener.framework.registry import adapter_of, blaming
 from warrener.ids import RunId, new_token
 from warrener.messages.submissions import RunRequest
-from warrener.runs import FINAL, RunState
+from warrener.runs import RunState
 from warrener.store.dispatch import ConsumerRow, ReadRow
 from warrener.store.runs import RunRow
 from warrener.store.schedules import schedule_name
@@ -67,8 +67,8 @@ class ConsumerEffects:
         last = self._last_run
         if last is not None and last.state == RunState.ACCEPTED and not last.blocked:
             return BEHIND
-        if self._is_latest and last is not None and last.state not in FINAL:
-            return f"run {last.id} goes on, and it takes only the latest"
+        if self._is_latest and (active := self._unfinished_runs):
+            return f"run {active[0]} goes on, and it takes only the latest"
         owner, making = self._deployed[0], self._making
         most = making.scheduling.file.quota(owner).max_queued
         return making.open_runs.let_in(self._journal.tx, owner, 1, most, self._journal.now)
@@ -157,6 +157,8 @@ class ConsumerEffects:
             planner.plan(run, request.params)
         finally:
             journal.work += planner.done + _A_RUN
+        if self._is_latest:  # admission decides, because an earlier run may restart at the same moment
+            run.origin, run.origin_max, run.waits_for = self._consumer.name, 1, "origin"
         self.runs.append(run)
         self._reads += [ReadRow(run.id, one.version, journal.offset) for one in taken if one.version is not None]
         return run.id
@@ -169,6 +171,11 @@ class ConsumerEffects:
     def _last_run(self) -> RunRow | None:
         last = self._consumer.last_run
         return None if last is None else self._journal.tx.runs.load([last]).get(last)
+
+    @cached_property
+    def _unfinished_runs(self) -> Sequence[RunId]:
+        name = schedule_name(self._consumer.project, self._map["run"])
+        return self._journal.tx.schedules.going([name]).get((name, self._consumer.name), ())
 
     @cached_property
     def _deployed(self) -> tuple[str, Definition] | None:

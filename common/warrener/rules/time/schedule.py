@@ -37,9 +37,10 @@ class Schedule:
     params: Mapping[str, Json]
     warnings: tuple[str, ...]
 
-    def has_room(self, going: int) -> bool:
-        """Tell whether a run may start while so many go on."""
-        return self.overlap == "allow" or going < (self.overlap if isinstance(self.overlap, int) else 1)
+    @property
+    def max_active(self) -> int | None:
+        """How many runs of the schedule may be active at the same time; None if there is no bound."""
+        return None if self.overlap == "allow" else self.overlap if isinstance(self.overlap, int) else 1
 
     def holds_back(self, waiting: int) -> bool:
         """Tell whether the next fire is made only later, because so many wait."""

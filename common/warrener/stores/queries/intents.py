@@ -5,14 +5,17 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import fields
 from functools import lru_cache
-from typing import Any
+from typing import Any, TypeVar
 
-from sqlalchemy import ColumnElement, Connection, Integer, Select, bindparam, exists, select
+from sqlalchemy import ColumnElement, Connection, Integer, Select, Table, bindparam, exists, select
 
-from warrener.ids import RunId, shard_of
+from warrener.ids import RunId
 from warrener.store.intents import Intent, Intervention
 from warrener.stores.queries.shards import among, owned
-from warrener.stores.tables import intents, interventions, runs
+from warrener.stores.rows import texts
+from warrener.stores.tables import IS_PENDING, intents, interventions, runs
+
+T = TypeVar("T", Intent, Intervention)
 
 
 class SqlIntents:
@@ -25,7 +28,18 @@ class SqlIntents:
         return [Intent(*row) for row in self._connection.execute(_pending(owned(shards)), {"limit": limit})]
 
     def of_run(self, run: RunId) -> Sequence[Intent]:
-        return [Intent(*row) for row in self._connection.execute(_of_run(), {"shard": shard_of(run), "run": run})]
+        return [Intent(*row) for row in self._connection.execute(_of_run(), {"run": run})]
+
+    def with_ticket(self, runs: Collection[RunId], ticket: str) -> tuple[Sequence[Intent], Sequence[Intervention]]:
+        given = texts(self._connection.dialect.name)
+
+        def read(table: Table, row_type: type[T]) -> list[T]:
+            query = select(*(table.c[field.name] for field in fields(row_type)))
+            query = query.join(given.table, table.c.run == given.table.c.text).where(table.c.detail.contains(ticket))
+            return [row_type(*row) for row in self._connection.execute(query, given.bind((one,) for one in runs))]
+
+        # Intents are read first: one that is carried out meanwhile is seen twice rather than never.
+        return read(intents, Intent), read(interventions, Intervention)
 
     def interventions(self, run: RunId) -> Sequence[Intervention]:
         return [Intervention(*row) for row in self._connection.execute(_interventions(), {"run": run})]
@@ -33,7 +47,7 @@ class SqlIntents:
 
 def is_wanted() -> ColumnElement[bool]:
     """Return the condition that somebody wants something of a run that its owner has not done yet."""
-    return exists().where(intents.c.shard == runs.c.shard, intents.c.run == runs.c.id)
+    return exists().where(intents.c.run == runs.c.id)
 
 
 def _wanted() -> Select[Any]:
@@ -43,13 +57,12 @@ def _wanted() -> Select[Any]:
 @lru_cache
 def _pending(shards: tuple[int, ...]) -> Select[Any]:
     limit = bindparam("limit", type_=Integer())
-    return _wanted().where(among(intents.c.shard, shards)).order_by(intents.c.id).limit(limit)
+    return _wanted().where(IS_PENDING, among(intents.c.shard, shards)).order_by(intents.c.id).limit(limit)
 
 
 @lru_cache
 def _of_run() -> Select[Any]:
-    ours = (intents.c.shard == bindparam("shard"), intents.c.run == bindparam("run"))
-    return _wanted().where(*ours).order_by(intents.c.id)
+    return _wanted().where(intents.c.run == bindparam("run")).order_by(intents.c.id)
 
 
 @lru_cache

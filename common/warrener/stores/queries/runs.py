@@ -30,7 +30,8 @@ from sqlalchemy import (
 from sqlalchemy.dialects import postgresql, sqlite
 
 from warrener.ids import RunId, RunKey, TaskRef
-from warrener.runs import RunState, ending, move_run
+from warrener.runs import FINAL, RunState, ending, move_run
+from warrener.states import IN_FLIGHT, State
 from warrener.store.runs import Exclusion, Mark, PackRow, RunFilter, RunRow
 from warrener.stores.queries.intents import is_wanted
 from warrener.stores.queries.search import MOST_RUNS, MOST_TASKS, candidates, conditions_of
@@ -39,6 +40,7 @@ from warrener.stores.rows import Rows, texts
 from warrener.stores.tables import (
     IS_ACCEPTED,
     IS_CONCURRENT,
+    IS_QUEUED,
     attempts,
     marks,
     pack_pieces,
@@ -53,8 +55,8 @@ _COLUMNS = tuple(runs.c[name] for name in _NAMES)
 _CONCURRENT = [
     select(*_COLUMNS)
     .where(IS_CONCURRENT, runs.c.concurrency == bindparam("key"), runs.c.blocked == blocked)
-    .where(runs.c.not_before.is_(None))
-    .order_by(runs.c.accepted_at, runs.c.id)
+    .where(runs.c.not_before.is_(None), runs.c.waits_for.is_(None))
+    .order_by(*([runs.c.queue_priority.desc()] if blocked else []), runs.c.accepted_at, runs.c.id)
     .limit(bindparam("limit", type_=Integer()))
     for blocked in (False, True, None)
 ]
@@ -112,8 +114,22 @@ class SqlRuns:
         given = {"key": key, "limit": limit}
         return [_run(row) for query in _CONCURRENT for row in self._connection.execute(query, given)]
 
+    def queued(self, shards: Collection[int], after: str, limit: int) -> Sequence[RunRow]:
+        query = select(*_COLUMNS).where(IS_QUEUED, among(runs.c.shard, owned(shards)), runs.c.id > after)
+        return self._select(query.order_by(runs.c.id).limit(limit))
+
+    def is_any_working(self, ids: Collection[RunId]) -> bool:
+        is_working = (
+            tasks.c.state.in_(sorted({State.READY, *IN_FLIGHT}))
+            | ((tasks.c.state == State.WAITING) & (tasks.c.unmet == 0))
+            # A deferred task without a cause is a map or has an inner run; its work is in other rows.
+            | ((tasks.c.state == State.DEFERRED) & (tasks.c.cause != "awaits"))
+        )
+        return bool(self._connection.scalar(select(exists().where(tasks.c.run.in_(sorted(ids)), is_working))))
+
     def open_by_owner(self) -> dict[str, int]:
         query = select(runs.c.owner, func.count()).where(runs.c.finished_at.is_(None), runs.c.parent.is_(None))
+        query = query.where(runs.c.waits_for.is_distinct_from("quota"))
         return {row[0]: row[1] for row in self._connection.execute(query.group_by(runs.c.owner))}
 
     def load(self, ids: Collection[RunId]) -> dict[RunId, RunRow]:
@@ -216,6 +232,8 @@ def _filtered(which: RunFilter) -> Select[Any]:
 def _run(row: Row[Any]) -> RunRow:
     run = RunRow(*row[: len(_NAMES)])
     run.state = _state_of(run)
+    if run.previous_state is not None:
+        run.previous_state = RunState(run.previous_state) if run.previous_state in FINAL else RunState.FAILED
     return run
 
 

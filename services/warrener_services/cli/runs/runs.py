@@ -212,7 +212,8 @@ def cancel(
     from warrener_services.cli.screen import say, say_aside, say_json
 
     with Client() as client:
-        asked, refused = _intend(client, runs, partial(client.cancel_many, reason=reason))
+        accepted, refused = _intend(client, runs, partial(client.cancel_many, reason=reason))
+        asked = [one.run for one in accepted]
         try:
             ended = [client.run(run).wait() for run in asked] if wait else []
         except KeyboardInterrupt:
@@ -234,21 +235,22 @@ def retry(runs: TheRuns, *, as_json: AsJson = False) -> None:
     from warrener_services.cli.screen import say, say_json
 
     with Client() as client:
-        asked, refused = _intend(client, runs, client.retry_many)
+        accepted, refused = _intend(client, runs, client.retry_many)
         if as_json:
-            say_json(_views(client, asked))
-    for run in () if as_json else asked:
+            say_json(_views(client, [one.run for one in accepted]))
+    for one in () if as_json else accepted:
         say(
-            f"{run} gets another go, with the workflow as it was submitted; see how it goes with"
-            f" `warrener status {run} --watch`."
+            one.pending
+            or f"{one.run} gets another go, with the workflow as it was submitted; see how it goes with"
+            f" `warrener status {one.run} --watch`."
         )
     raise typer.Exit(refused)
 
 
 def _intend(
     client: Client, runs: Sequence[str], ask: Callable[[Sequence[str]], Sequence[Intended]]
-) -> tuple[list[str], int]:
-    """Send the intents for all runs together; print refusals, and return the ids of the others and the exit code."""
+) -> tuple[list[Intended], int]:
+    """Send the intents for all runs together; print refusals, and return the other answers and the exit code."""
     from warrener.client.views.runs import MANY_RUNS
     from warrener.errors import Refused
     from warrener.ids import is_run_id
@@ -265,7 +267,7 @@ def _intend(
     problems += [one.problem for one in told if one.problem]
     for problem in problems:
         say_aside(f"warrener: {problem}")
-    return [one.run for one in told if not one.problem], 2 if problems else 0
+    return [one for one in told if not one.problem], 2 if problems else 0
 
 
 def _views(client: Client, runs: Sequence[str]) -> list[RunView]:

@@ -167,7 +167,7 @@ def trigger(
     project: ItsProject = None,
     as_json: AsJson = False,
 ) -> None:
-    """Start a run now, also during a pause and beside other runs."""
+    """Start a run now, even during a pause. It waits if the schedule's overlap has no room."""
     from warrener.client.blocking import Client
     from warrener.values.json_text import compact
     from warrener.workflows.definition import Definition

@@ -140,7 +140,8 @@ def _problem(run: RunRow, what: What) -> str:
         return f"run {run.id} is paused already"
     if what == "resume" and not is_paused:
         return f"run {run.id} is not paused"
-    if what in ("rerun", "skip") and (run.state in (RunState.ACCEPTED, RunState.CANCELLING) or not run.tasks):
+    state = run.previous_state or run.state  # a queued restart takes further requests
+    if what in ("rerun", "skip") and (state in (RunState.ACCEPTED, RunState.CANCELLING) or not run.tasks):
         return f"run {run.id} is {run.state}; wait until it runs or has ended"
     return ""
 

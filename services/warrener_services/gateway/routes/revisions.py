@@ -101,12 +101,18 @@ async def _revise(  # noqa: PLR0917 - who asks, for what, and how
     params = {**json.loads(found.params), **change.params}
     definition = await asyncio.to_thread(_revised, text, change, more)
     same = {"owner": found.owner, "project": found.project, "task_class": None if found.parent else found.task_class}
+    same["logical_time"] = None if found.logical_time is None else found.logical_time.isoformat()
     body = compact(
         {"workflow": definition, "params": params, "key": "revision", "priority": change.priority, **same}
     ).encode()
     revised = await checked(gateway, caller, body)
     if misfits := await misfits_of(gateway, revised):
         raise InvalidWorkflow(misfits)
+    if found.parent is None and revised.rows[0].concurrency not in (None, found.concurrency):
+        raise Conflict(
+            f"this change would give run {found.id} another `concurrency` key, and a run keeps its key. Submit a new"
+            f" run instead; `warrener rescue {found.id}` saves what this one has done"
+        )
     row = revised.definition
     detail: dict[str, Any] = {"digest": row.digest, "was": {"digest": found.digest}}
     if tasks:
@@ -137,10 +143,8 @@ def _found(tx: Transaction, prefix: str, what: What) -> tuple[RunRow, str]:
     if what != "rerun" and run.state in FINAL:
         ways = "`warrener rerun --with FILE` lets it go on, `warrener submit --rescue` takes other parameters"
         raise Conflict(f"run {run.id} is over ({run.state}); {ways}")
-    if run.state == RunState.ACCEPTED and run.blocked:
-        awaited = "its time" if run.not_before else "its key of `concurrency`"
-        raise Conflict(f"run {run.id} waits for {awaited}; change it once it runs, or submit it anew")
-    if run.state in (RunState.ACCEPTED, RunState.CANCELLING):
+    is_waiting = run.state == RunState.ACCEPTED and (run.previous_state or (what != "rerun" and not run.tasks))
+    if run.state in (RunState.ACCEPTED, RunState.CANCELLING) and not is_waiting:
         raise Conflict(f"run {run.id} is {run.state}; wait until it runs or has ended")
     run = _revised_by_all(tx, run)
     text = tx.runs.definition(run.digest)

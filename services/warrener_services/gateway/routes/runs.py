@@ -30,7 +30,7 @@ from warrener.client.views.runs import (
 from warrener.client.views.tasks import NeedsPage, NeedView, Waiting, WaitingPage
 from warrener.errors import Conflict
 from warrener.housekeeping.run_ends import ends_of
-from warrener.ids import RunId, shard_of
+from warrener.ids import RunId, new_token, shard_of
 from warrener.messages.run_ends import RunEnd
 from warrener.messages.wire import MOST_TAGS, TagText
 from warrener.rules.joins import SUCCEEDED
@@ -38,15 +38,16 @@ from warrener.runs import FINAL, RunState
 from warrener.states import FINAL as FINAL_TASKS
 from warrener.states import State
 from warrener.store import Changes, Transaction
-from warrener.store.intents import Wish, operator_cancel
+from warrener.store.intents import TICKET, Wish, operator_cancel
 from warrener.store.runs import RunFilter, RunRow
+from warrener.store.schedules import schedule_name
 from warrener.store.tasks import TaskRow
 from warrener.values.bounds import MANY, Storable
-from warrener.values.json_text import Json
+from warrener.values.json_text import Json, compact
 from warrener.values.problems import show as show_value
 from warrener_services.gateway.accepting import accept
 from warrener_services.gateway.gateway import Gateway
-from warrener_services.gateway.intending import intend
+from warrener_services.gateway.intending import await_outcomes, intend
 from warrener_services.gateway.shown.course import around_of
 from warrener_services.gateway.shown.explanations import why, why_run
 from warrener_services.gateway.shown.found import (
@@ -225,14 +226,22 @@ async def why_of_run(run: TheRun, gateway: TheGateway) -> WaitingPage:
         sentences = [
             Waiting(task=task.name, state=task.state, why=sentence_of(task)) for task in unfinished[:_EXPLAINED]
         ]
-        others = tx.runs.concurrent(row.concurrency, LIMIT) if row.concurrency and row.blocked else ()
-        says = why_run(row, len(unfinished), now, goes_on=goes_on(tx, row), others=others)
+        says = why_run(row, len(unfinished), now, goes_on=goes_on(tx, row), others=_competitors(tx, row))
         if row.state == RunState.CANCELLED:
             reasons = [one.reason for one in tx.intents.interventions(row.id) if one.what == "cancel" and one.reason]
             says += f" The reason: {reasons[-1]}." if reasons else ""
         return WaitingPage(run=row.id, state=row.state, why=says, tasks=sentences)
 
     return await gateway.read(look)
+
+
+def _competitors(tx: Transaction, run: RunRow) -> Sequence[RunRow]:
+    """Return the first runs that hold or want the slots which a blocked run waits for."""
+    if run.blocked and run.waits_for == "origin":
+        slots = tx.schedules.slots([schedule_name(run.project, run.workflow)])
+        holders = {one.run for one in slots if one.origin == run.origin and (one.is_granted or not one.waits_for)}
+        return [*tx.runs.load(sorted(holders - {run.id})[:LIMIT]).values()]
+    return tx.runs.concurrent(run.concurrency, LIMIT) if run.concurrency and run.blocked else ()
 
 
 What = Literal["cancel", "retry"]
@@ -266,8 +275,13 @@ async def cancel_many(asked: CancelAsked, gateway: TheGateway) -> list[Intended]
 
 @router.post("/runs/retry", status_code=202, summary="Give many failed or cancelled runs another go")
 async def retry_many(asked: RunsNamed, gateway: TheGateway) -> list[Intended]:
-    """Answer once the intents are committed, in one transaction; runs that cannot be retried are named as problems."""
-    return await _intend_many(gateway, asked, "retry")
+    """Wait a moment for the schedulers. A refused retry has a `problem`; a queued or undecided one has `pending`."""
+    ticket = new_token(gateway.rng)
+    owned = await gateway.read(lambda tx: {one.shard for one in tx.shards.all() if one.owner})
+    stored = await _intend_many(gateway, asked, "retry", detail=compact({TICKET: ticket}))
+    runs = [RunId(one.run) for one in stored if not one.problem]
+    outcomes = await await_outcomes(gateway, runs, ticket, has_scheduler=not owned.isdisjoint(map(shard_of, runs)))
+    return [outcomes.get(RunId(one.run), one) for one in stored]
 
 
 @router.post("/runs/ends", summary="Say which of many runs are over")
@@ -322,14 +336,16 @@ async def _cancel(gateway: Gateway, prefix: str, reason: str) -> RunView:
     return run_view(run)
 
 
-async def _intend_many(gateway: Gateway, asked: RunsNamed, what: What, reason: str = "") -> list[Intended]:
+async def _intend_many(
+    gateway: Gateway, asked: RunsNamed, what: What, reason: str = "", detail: str | None = None
+) -> list[Intended]:
     now = gateway.clock.now()
     ids = [RunId(run) for run in dict.fromkeys(asked.runs)]
 
     def write(tx: Transaction) -> dict[RunId, str]:
         there = tx.runs.load(ids)
         problems = {run: _problem(there[run], what) if run in there else _NO_RUN.format(run) for run in ids}
-        tx.write(Changes(wanted=[_wish(there[run], what, now, reason) for run in ids if not problems[run]]))
+        tx.write(Changes(wanted=[_wish(there[run], what, now, reason, detail) for run in ids if not problems[run]]))
         return problems
 
     problems = await gateway.write(write)
@@ -338,8 +354,8 @@ async def _intend_many(gateway: Gateway, asked: RunsNamed, what: What, reason: s
     return [Intended(run=run, problem=problem) for run, problem in problems.items()]
 
 
-def _wish(run: RunRow, what: What, now: datetime, reason: str) -> Wish:
-    detail = operator_cancel(run) if what == "cancel" else None
+def _wish(run: RunRow, what: What, now: datetime, reason: str, detail: str | None = None) -> Wish:
+    detail = operator_cancel(run) if what == "cancel" else detail
     return Wish(run.id, what, now, reason or None, detail)
 
 
@@ -361,6 +377,8 @@ def _problem(run: RunRow, what: What) -> str:
         return f"run {run.id} has already {_ENDED[run.state]}; there is nothing left to cancel"
     if what == "retry" and run.state == RunState.SUCCEEDED:
         return f"run {run.id} has succeeded; submit it again under another key to run it once more"
+    if what == "retry" and run.previous_state is not None:
+        return f"run {run.id} is already queued to restart; `warrener why {run.id}` says what it waits for"
     if what == "retry" and run.state not in FINAL:
         return f"run {run.id} is still {run.state}; only a failed or cancelled run can be retried"
     return ""

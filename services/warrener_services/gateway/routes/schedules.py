@@ -131,7 +131,7 @@ async def undeploy(name: TheSchedule, asked: ByAsked, gateway: TheGateway) -> Sc
 
 @router.post("/schedules/{workflow}/trigger", status_code=202, summary="Start a run now")
 async def trigger(name: TheSchedule, asked: TriggerAsked, caller: TheCaller, gateway: TheGateway) -> SubmittedRun:
-    """Answer once the run is committed. It starts also during a pause, and beside other runs."""
+    """Answer once the run is committed. It starts even during a pause, but waits if `overlap` has no room."""
     return await found.trigger(gateway, caller, name, asked)
 
 

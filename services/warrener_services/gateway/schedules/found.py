@@ -70,7 +70,7 @@ async def try_run(
 
 
 async def trigger(gateway: Gateway, caller: Caller, name: str, asked: TriggerAsked) -> SubmittedRun:
-    """Start a run whose logical time is now, whatever goes on; it is committed with its fire."""
+    """Start a run whose logical time is now. It is committed with its fire, and waits if `overlap` has no room."""
     deployed, now = (await gateway.read(lambda tx: known(tx, name))).deployed, gateway.clock.now()
     if (definition := await gateway.read(lambda tx: definition_in(tx, deployed))) is None:
         raise Conflict(f"{deployed.workflow} was removed by {printable(deployed.by)}; deploy it again")
@@ -78,7 +78,10 @@ async def trigger(gateway: Gateway, caller: Caller, name: str, asked: TriggerAsk
     found = await _checked_run(gateway, caller, deployed, logical, asked.params, workflow=definition, key=asked.key)
     (run,) = found.rows
     run.origin = CLOCK  # later fires see it as their own
-    zone = zone_of("UTC") if deployed.rule is None else schedule_of(deployed.rule).zone
+    schedule = None if deployed.rule is None else schedule_of(deployed.rule)
+    if schedule is not None and schedule.max_active is not None:
+        run.waits_for = "origin"
+    zone = zone_of("UTC") if schedule is None else schedule.zone
     fire = new_fire(deployed, logical, HAND + run.id, zone, now)
     fire = fire._replace(state=FireState.STARTED, run=run.id, detail=f"by {asked.by}")
     return (await admit(gateway, replace(found, fires=[fire]))).runs[0]

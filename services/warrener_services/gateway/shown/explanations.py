@@ -86,7 +86,7 @@ def why_run(
 ) -> str:
     """Say why a run waits; `goes_on`: it has ended, but has an intent that lets it go on.
 
-    `others`: the first runs with its key of `concurrency`.
+    `others`: the first runs that hold or want the slots which it waits for.
     """
     if run.state == RunState.ACCEPTED:
         return _blocked(run, others, now) if run.blocked else _accepted(run, now)
@@ -107,13 +107,27 @@ def _blocked(run: RunRow, others: Sequence[RunRow], now: datetime) -> str:
     if run.not_before is not None:
         behind = "; if that lasts, see `warrener doctor`" * (run.not_before < now)
         return f"It waits for its time, {clock(run.not_before, now)}{behind}."
-    ahead = sum(bool(one.blocked) and (one.accepted_at, one.id) < (run.accepted_at, run.id) for one in others)
+    if run.waits_for == "quota":
+        return f"It waits to restart until {run.owner} has fewer unfinished runs than the quota `max_queued` allows."
+    if run.waits_for == "origin":
+        bound = (
+            f"its backfill or trigger allows {run.origin_max} at a time" if run.origin else "`overlap` of its schedule"
+        )
+        active = ", ".join(sorted(one.id for one in others)[:3]) or "none"
+        return f"It waits for its turn among the runs of {run.workflow} ({bound}). Active now: {active}."
+    ahead = sum(bool(one.blocked) and _queue_rank(one) < _queue_rank(run) for one in others)
     going = [one for one in others if one.blocked is False]
     return f"It waits for its turn: {fullness(run, going)}. Its place in the queue is {ahead + 1:,}."
 
 
+def _queue_rank(run: RunRow) -> tuple[int, datetime, str]:
+    return -(run.queue_priority or 0), run.accepted_at, run.id
+
+
 def _accepted(run: RunRow, now: datetime) -> str:
     waited = span(now - run.accepted_at)
+    if run.previous_state is not None:
+        return "It is about to restart; if that lasts, see `warrener doctor`."
     if run.tasks:
         return f"It was accepted {waited} ago and is large: its {run.tasks:,} tasks are being written."
     return (

@@ -15,6 +15,7 @@ from warrener_services.scheduler.acts.placing.review import review
 from warrener_services.scheduler.book.soundness import sound
 from warrener_services.scheduler.tick.tick import Tick
 
+from .admission import recheck_waiting
 from .due import on_due
 from .flow import intents
 from .hosts.restraints import look_at_restraints
@@ -55,6 +56,7 @@ def look_around(tick: Tick) -> None:
     look_at_restraints(tick)
     review(tick)
     notice_silence(tick)
+    recheck_waiting(tick)
     limit = _LIMIT + len(book.aside)  # rows that were left aside must not hide the rows behind them
     accepted = tick.tx.runs.accepted(book.epochs, limit)
     _expand_accepted(tick, accepted, limit)
@@ -62,7 +64,7 @@ def look_around(tick: Tick) -> None:
     begun: set[RunId] = set()  # runs with an intent that takes longer: the next one has to wait for it
     in_parts = {run for run, growth in book.growths.items() if growth.intent is not None}
     for intent in _each(tick, _in_order(tick, wanted), lambda intent: (intent.run, intent.id)):
-        if intent.run in in_parts:
+        if intent.run in in_parts or intent.id in tick.changes.done:
             continue
         if not tick.full and intent.run not in begun and _carry_out(tick, intent):
             tick.changes.done.append(intent.id)

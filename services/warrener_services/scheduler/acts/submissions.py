@@ -30,11 +30,10 @@ from warrener.values.zones import stamp
 from warrener.workflows.definition import Definition
 from warrener.workflows.fields.policy import policy_of
 from warrener.workflows.planning import Plan
-from warrener.workflows.scheduling_file.door import rejection
 from warrener.workflows.submission import Planner, facts_of
 from warrener.workflows.templates.cost import READ_AT_ONCE_S, reading_s
 from warrener.workflows.templates.filters import Effort
-from warrener_services.scheduler.acts.placing.concurrency import drop, is_admitted
+from warrener_services.scheduler.acts.admission import drop, is_admitted, refusal, release_intents
 from warrener_services.scheduler.acts.portions import read_bounds
 from warrener_services.scheduler.book.growths import PlanPart, RefusedPlan
 from warrener_services.scheduler.tick.alerts import run_refused
@@ -157,16 +156,6 @@ def _begins_here(tick: Tick, run: RunRow) -> bool:
     return False
 
 
-def _turned_away(tick: Tick, run: RunRow) -> str | None:
-    """Return why a new run is not let in: for its `concurrency`, or for its owner's quota."""
-    if run.when_full == "reject":
-        beside = sum(one.concurrency == run.concurrency for one in tick.runs.new.values())
-        if says := rejection(tick.tx, run, beside):
-            return says
-    most = tick.book.scheduling.file.quota(run.owner).max_queued
-    return tick.book.open_runs.let_in(tick.tx, run.owner, 1, most, tick.now)
-
-
 def _accept(tick: Tick, message: Submit, planner: Planner, request: RunRequest, misfits: Sequence[str]) -> Acceptance:
     known, terms = tick.runs.known(RunKey(message.owner, request.key, message.project)), tick.terms
     if known is not None:
@@ -180,7 +169,7 @@ def _accept(tick: Tick, message: Submit, planner: Planner, request: RunRequest, 
         plan = tick.fitted(planner.plan(run, request.params))
     except InvalidWorkflow as error:
         return Acceptance(key=request.key, problems=list(error.problems))
-    if says := _turned_away(tick, run):
+    if says := refusal(tick, run):
         return Acceptance(key=request.key, problems=[says])
     tick.runs.add(run)
     if request.tags or request.note:
@@ -200,7 +189,10 @@ def take_up(tick: Tick, loaded: RunRow, text: str | None) -> None:
         return
     if not is_admitted(tick, run):
         return
-    run = tick.runs.fresh(run)
+    if run.previous_state is not None or run.paused_at is not None:
+        release_intents(tick, run)
+    if run.previous_state is not None:
+        return  # its intent restarts it
     if run.paused_at is not None:
         tick.book.paused.add(run.id)
     if text is None or run.tasks or reading_s(text) > READ_AT_ONCE_S:

@@ -192,6 +192,8 @@ class Book:
     targets: Holding = NO_FILE  # the targets file, as it was when runs were last planned
     look_at: datetime | None = None  # when to look into the store by itself
     fire_at: datetime | None = None  # when to look at schedules
+    recheck_after: str | None = ""  # the id after which waiting runs are checked next; None: no run needs that
+    rechecked_at: datetime | None = None
     is_firing: bool = False  # whether one is due then; if not, the next look is soon enough
     ticked_at: datetime | None = None
     tidied_at: datetime | None = None

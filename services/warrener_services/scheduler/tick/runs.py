@@ -22,7 +22,12 @@ from warrener_services.scheduler.book.growths import Growth
 from .alerts import run_ended
 from .outgoing import Outgoing
 
-_ANEW = (RunMove.REOPEN, RunMove.REPLAN)
+_ANEW = (RunMove.REOPEN, RunMove.REPLAN, RunMove.QUEUE)
+_ENDING = {
+    RunState.SUCCEEDED: RunMove.SUCCEED,
+    RunState.FAILED: RunMove.FAIL,
+    RunState.CANCELLED: RunMove.CONFIRM_CANCEL,
+}
 _TOLD = FINAL | {RunState.RUNNING}
 """The states of a run that cause an event."""
 
@@ -42,6 +47,9 @@ class TickRuns:
         self.ended_children: list[RunRow] = []
         """Runs that worked for a task of another run, which does not know of their end yet."""
         self.ended: list[RunRow] = []
+        """Runs that have given up their admission slots in this tick. They may have restarted since."""
+        self.stirred: set[str] = set()
+        """Deployed workflows with a run that asks for a slot of its origin, or returns one."""
         self.contended: set[str] = set()
         """The keys of `concurrency` whose runs this tick has decided on."""
         self._keys: dict[RunKey, RunRow | None] = {}
@@ -148,7 +156,7 @@ class TickRuns:
         if what in _ANEW:
             run.counts_from = self._now
         if run.state in FINAL:
-            run.paused_at = run.not_before = run.expires_at = run.cancelled_by_operator = None
+            run.paused_at = run.not_before = run.expires_at = run.waits_for = run.cancelled_by_operator = None
             self._book.paused.discard(run.id)
             self._book.sites.pop(run.id, None)
             self._book.throttles.pop(run.id, None)
@@ -161,6 +169,26 @@ class TickRuns:
                 self.ended_children.append(run)
         if run.state in _TOLD:
             self._out.run_event(run)
+
+    def queue(self, run: RunRow) -> None:
+        """Make an ended run `accepted` again, and remember its end."""
+        run.previous_state, run.previous_finished_at = run.state, run.finished_at
+        self.move(run, RunMove.QUEUE)
+
+    def unqueue(self, run: RunRow) -> None:
+        """Undo `queue`. The caller must reopen the run in this tick, or call `stay_ended`."""
+        assert run.previous_state is not None
+        run.state = move_run(run.state, _ENDING[run.previous_state])
+        run.finished_at = run.previous_finished_at or self._now
+        run.previous_state = run.previous_finished_at = run.waits_for = None
+        self.touch(run)
+
+    def stay_ended(self, run: RunRow) -> None:
+        """Give up the restart of a run, and wake those who wait for it. Its owner gets no second notification."""
+        run.paused_at = None
+        self._book.paused.discard(run.id)
+        self.ended.append(run)
+        self._out.run_event(run)
 
     def count(self, finished: Iterable[TaskRow]) -> tuple[list[RunRow], list[RunRow]]:
         """Count ended tasks into their runs, and end the runs that are complete.

@@ -87,6 +87,8 @@ class Tick:
         self.bodies: dict[tuple[TaskRef, int], str] = {}  # of attempts whose templates were filled in, by their numbers
         self.usage: dict[AttemptRef, UsageRow] = {}
         """The new usage and progress of attempts; few attempts tell any."""
+        self.deferred: dict[int, bool] = {}
+        """The ids of intents that this tick defers until their run is admitted (True), or releases (False)."""
         self.expanded: set[RunId] = set()
         """Runs whose tasks, or some of them, the store does not have yet."""
         self.edges: dict[RunId, Mapping[int, Sequence[tuple[str | None, TaskRow]]]] = {}
@@ -451,6 +453,7 @@ class Tick:
             tasks=list(self._changed.values()),
             posted=self.out.posted,
             sent=sent,
+            deferred=[one for one in self.deferred.items() if one[0] not in self.changes.done],
             logs=list(self.printed.values()),
             usage=list(self.usage.values()),
             strays=self.book.first_strays(self.changes.strays),

@@ -118,6 +118,11 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("not_before", sa.BigInteger),
         sa.Column("expires_at", sa.BigInteger),
         sa.Column("cancelled_by_operator", sa.Boolean),
+        sa.Column("origin_max", sa.Integer),
+        sa.Column("waits_for", sa.Text),
+        sa.Column("queue_priority", sa.SmallInteger),
+        sa.Column("previous_state", sa.Text),
+        sa.Column("previous_finished_at", sa.BigInteger),
         sa.PrimaryKeyConstraint("id"),
         sa.UniqueConstraint("project", "owner", "key", name="runs_project_owner_key"),
     )
@@ -127,14 +132,25 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         "runs_concurrent",
         "runs",
         ["concurrency", "blocked", "accepted_at", "id"],
-        "concurrency IS NOT NULL AND finished_at IS NULL",
+        "concurrency IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)",
     )
     _create_partial_index("runs_expires_at", "runs", ["expires_at"], "expires_at IS NOT NULL")
-    _create_partial_index("runs_fired", "runs", ["project", "workflow"], "origin IS NOT NULL AND finished_at IS NULL")
+    _create_partial_index(
+        "runs_fired",
+        "runs",
+        ["project", "workflow"],
+        "origin IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)",
+    )
     _create_partial_index("runs_not_before", "runs", ["not_before"], "not_before IS NOT NULL")
     _create_partial_index("runs_open", "runs", ["accepted_at", "id"], "finished_at IS NULL")
     _create_partial_index("runs_over", "runs", ["shard", "finished_at", "id"], "finished_at IS NOT NULL")
     _create_partial_index("runs_paused", "runs", ["shard"], "paused_at IS NOT NULL")
+    _create_partial_index(
+        "runs_queued",
+        "runs",
+        ["id"],
+        "blocked IS TRUE AND finished_at IS NULL AND (previous_state IS NOT NULL OR origin IS NOT NULL)",
+    )
     _create_partial_index("runs_sited", "runs", ["shard"], "finished_at IS NULL AND site IS NOT NULL")
     op.create_index("runs_times", "runs", ["workflow", "logical_time", "accepted_at"])
 
@@ -444,9 +460,12 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("reason", sa.Text),
         sa.Column("detail", sa.Text),
         sa.Column("who", sa.Text),
+        sa.Column("deferred", sa.Boolean),
         sa.PrimaryKeyConstraint("id"),
     )
-    op.create_index("intents_shard", "intents", ["shard", "id"])
+    _create_partial_index("intents_grants", "intents", ["id"], "what = 'admit'")
+    op.create_index("intents_run", "intents", ["run", "id"])
+    _create_partial_index("intents_shard", "intents", ["shard", "id"], "deferred IS NOT TRUE")
 
     op.create_table(
         "interventions",

@@ -8,13 +8,28 @@ from datetime import datetime
 from functools import lru_cache
 from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, FromClause, Integer, Select, Text, bindparam, insert, select, update
+from sqlalchemy import (
+    ColumnElement,
+    Connection,
+    Executable,
+    FromClause,
+    Integer,
+    Select,
+    Text,
+    bindparam,
+    false,
+    insert,
+    select,
+    true,
+    union_all,
+    update,
+)
 
 from warrener.ids import RunId
-from warrener.store.schedules import BackfillRow, BackfillWish, DeployedRow, ScheduleRow, schedule_name
+from warrener.store.schedules import BackfillRow, BackfillWish, DeployedRow, OriginSlot, ScheduleRow, schedule_name
 from warrener.stores.queries.shards import among, owned
 from warrener.stores.rows import Rows, texts
-from warrener.stores.tables import IS_FIRED, backfills, deployed, runs, schedules, stirs
+from warrener.stores.tables import IS_FIRED, IS_GRANT, backfills, deployed, intents, runs, schedules, stirs
 
 _LIMIT = bindparam("limit", type_=Integer())
 _DEPLOYED = len(DeployedRow._fields)
@@ -76,6 +91,13 @@ class SqlSchedules:
         for run, project, workflow, origin in sorted(map(tuple, rows)):
             found.setdefault((schedule_name(project, workflow), origin), []).append(run)
         return found
+
+    def slots(self, names: Collection[str]) -> Sequence[OriginSlot]:
+        query, given = _slots(self._connection.dialect.name)
+        rows = self._connection.execute(query, given.bind(one.partition("/")[::2] for one in names))
+        found = [OriginSlot(run, schedule_name(project, workflow), *rest) for run, project, workflow, *rest in rows]
+        wanted = set(names)
+        return [slot for slot in found if slot.schedule in wanted]
 
     def open_backfills(self, names: Collection[str]) -> Sequence[BackfillRow]:
         query, given = _open_backfills(self._connection.dialect.name)
@@ -146,6 +168,16 @@ def _open_backfills(dialect: str) -> tuple[Select[Any], Rows]:
     given = texts(dialect)
     query = _backfills(given.table.join(backfills, backfills.c.schedule == given.table.c.text))
     return query.where(backfills.c.finished_at.is_(None)).order_by(backfills.c.at, backfills.c.id), given
+
+
+@lru_cache
+def _slots(dialect: str) -> tuple[Executable, Rows]:
+    going, given = _going(dialect)
+    more = runs.c.waits_for, runs.c.queue_priority
+    # Grants are few and short-lived, so those of all workflows are read.
+    grants = select(runs.c.id, runs.c.project, runs.c.workflow, runs.c.origin, *more, true())
+    grants = grants.select_from(intents.join(runs, runs.c.id == intents.c.run)).where(IS_GRANT)
+    return union_all(going.add_columns(*more, false()), grants), given
 
 
 @lru_cache

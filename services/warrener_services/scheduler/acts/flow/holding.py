@@ -129,6 +129,8 @@ def begin_pause(tick: Tick, run: RunRow) -> None:
 
 def end_pause(tick: Tick, run: RunRow) -> None:
     """Let new tasks of a run begin; those that are held stay so."""
+    if run.reopens:
+        tick.runs.ended.append(run)  # it has held its slots while it was being reopened
     run.paused_at = None
     tick.runs.touch(run)
     tick.book.paused.discard(run.id)

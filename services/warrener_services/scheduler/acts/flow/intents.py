@@ -23,10 +23,11 @@ from warrener.values.json_text import compact
 from warrener.workflows.fields.policy import APPROVED, is_said, is_teardown
 from warrener.workflows.packed import cases_of
 from warrener.workflows.throttles import works_within
+from warrener_services.scheduler.acts import admission
 from warrener_services.scheduler.acts.dispatch.loans import lend
 from warrener_services.scheduler.acts.large_runs import LARGE_TASKS
-from warrener_services.scheduler.acts.placing.concurrency import in_the_way
 from warrener_services.scheduler.acts.placing.keeping import reline
+from warrener_services.scheduler.book.book import Book
 from warrener_services.scheduler.tick.tick import Tick
 
 from .adding import grown_by
@@ -46,7 +47,7 @@ from .reopening import (
     reopen,
     with_maps,
 )
-from .revising import refuse_large, revise, take_new_form
+from .revising import refuse_large, revise, revise_unstarted, take_new_form
 from .successors import is_asking, is_idle, stand_in_line
 
 AT_ONCE = 1_000
@@ -67,9 +68,83 @@ def on_intent(tick: Tick, intent: Intent) -> bool:
         return False
     if intent.what in _OF_ENDS and tick.finished:
         close(tick)
-    if intent.what in REOPENING and (says := in_the_way(tick, run)):
-        _keep(tick, intent, says)
-        return True
+    if intent.what in REOPENING and run.is_over:
+        return _restart(tick, run, intent)
+    if run.previous_state is not None and intent.what in _OF_ENDS:
+        return _continue_restart(tick, run, intent)
+    return _begin(tick, run, intent)
+
+
+def _restart(tick: Tick, run: RunRow, intent: Intent) -> bool:
+    """Restart an ended run at once if it is admitted, and queue it otherwise."""
+    admission.queue_restart(tick, run)
+    if run.previous_state is None:
+        return _begin(tick, run, intent)
+    if admission.is_admitted(tick, run):
+        done = _begin_admitted(tick, run, intent)
+    elif run.is_over:
+        _keep(tick, intent, "a newer run with its `concurrency` key has superseded it")
+        done = True
+    elif problem := _dry_run(tick, run, intent):
+        tick.runs.unqueue(run)
+        _keep(tick, intent, problem)
+        done = True
+    else:
+        return _defer(tick, intent)
+    if run.is_over:
+        tick.runs.ended.append(run)  # it returns the slots that it was given
+    return done
+
+
+def _continue_restart(tick: Tick, run: RunRow, intent: Intent) -> bool:
+    """Handle an intent for a run that is queued to restart. Such intents take effect after admission, in order."""
+    if run.blocked is not False:
+        if (priority := json.loads(intent.detail or "{}").get("priority")) is not None:
+            run.queue_priority = priority
+        return _defer(tick, intent)
+    if any(one.deferred and one.id < intent.id for one in tick.tx.intents.of_run(run.id)):
+        return False
+    done = _begin_admitted(tick, run, intent)
+    if run.is_over:
+        tick.runs.stay_ended(run)
+    return done
+
+
+def _begin_admitted(tick: Tick, run: RunRow, intent: Intent) -> bool:
+    """Carry out an intent on a run whose restart was admitted. A pause from the time in the queue stays in effect."""
+    was_paused = run.paused_at is not None
+    tick.runs.unqueue(run)
+    done = _begin(tick, run, intent)
+    if was_paused and run.id in tick.book.growths:
+        tick.changes.wanted.append(Wish(run.id, "pause", tick.now))  # the last part ends the pause
+    elif run.reopens and run.id not in tick.book.growths:
+        end_pause(tick, run)
+    return done
+
+
+def _defer(tick: Tick, intent: Intent) -> bool:
+    tick.deferred[intent.id] = True
+    tick.book.look_by(tick.now)  # later intents for the run had to wait for this one
+    return False
+
+
+def _dry_run(tick: Tick, run: RunRow, intent: Intent) -> str | None:
+    """Return why a restart would be refused, so that its sender learns this now and not after the wait."""
+    if intent.what == "retry":
+        return "the run has succeeded" if run.previous_state == RunState.SUCCEEDED else None
+    if run.tasks > LARGE_TASKS or any(one.id == run.id for one in tick.runs.ended):
+        return None  # it would take too long, or the store does not have the end of the run yet
+    scratch = Tick(Book(epochs=tick.book.epochs), tick.terms, tick.tx, tick.now)
+    scratch.doing = tick.doing
+    on_stored = scratch.runs.get(run.id)
+    if on_stored is not None:
+        carry_out(scratch, on_stored, intent)
+    tick.planning += scratch.planning
+    tick.deciding += scratch.deciding
+    return next((one.problem for one in scratch.changes.interventions if one.problem), None)
+
+
+def _begin(tick: Tick, run: RunRow, intent: Intent) -> bool:
     if _goes_on_in_parts(run, intent):
         begin_pause(tick, run)  # so that nothing of it begins until all parts are written
         tick.runs.grow(run, intent)
@@ -97,7 +172,7 @@ def carry_out(tick: Tick, run: RunRow, intent: Intent) -> bool:
             return False
     except Unfit as error:
         problem = storable(str(error))  # it may repeat what somebody has sent
-    if intent.what not in ("release", "reline", "lend"):
+    if intent.what not in ("release", "reline", "lend", "admit"):
         _keep(tick, intent, problem)
     return True
 
@@ -114,7 +189,7 @@ def cancel_runs(tick: Tick, message: CancelRuns) -> None:
     for run in found.values():
         if run.owner == message.owner and tick.book.owns(run.shard):
             detail = operator_cancel(run)
-            waits = tick.full or run.reopens
+            waits = tick.full or run.reopens or run.previous_state is not None
             if waits or not cancel_run(tick, run.id, message.reason, detail):
                 tick.changes.wanted.append(Wish(run.id, "cancel", tick.now, message.reason, detail))
                 tick.book.look_at = tick.now
@@ -174,7 +249,8 @@ def _some_open(tick: Tick, run: RunRow, limit: int) -> tuple[list[TaskRow], bool
 def _halt(tick: Tick, run: RunRow, intent: Intent) -> bool:
     """Cancel the tasks of a run that have not begun, and with `everything` the others, too."""
     if run.state != RunState.RUNNING:
-        return run.state != RunState.ACCEPTED  # a large run is halted once all of it is written
+        # A large run is halted once all of it is written.
+        return run.state != RunState.ACCEPTED or run.previous_state is not None
     everything = json.loads(intent.detail or "{}").get("everything")
     busy = sum(row.run == run.id for row in tick.book.in_flight.values())  # they stay open, and must not hide others
     rows, are_all = _some_open(tick, run, AT_ONCE + busy + len(tick.tx.runs.children_of(run.id)))
@@ -222,7 +298,7 @@ def retry_run(tick: Tick, run_id: RunId) -> None:
     if run is None or run.state not in (RunState.FAILED, RunState.CANCELLED):
         return
     if not run.tasks:  # the run ended before it was expanded
-        run.blocked = None
+        run.blocked = None if run.concurrency is None else False  # it was admitted for this retry
         tick.runs.move(run, RunMove.REPLAN)
         return
     course = _whole(tick, run)
@@ -287,6 +363,9 @@ def _alone(course: Course, again: set[int], named: set[int]) -> set[int]:
 
 def _change(tick: Tick, run: RunRow, intent: Intent) -> bool:
     """Let a run go on with another definition, other parameters or another priority."""
+    if run.state == RunState.ACCEPTED and not run.tasks and run.id not in tick.book.growths:
+        revise_unstarted(tick, run, json.loads(intent.detail or "{}"))
+        return True
     refuse_large(run)
     course = _whole(tick, run)
     if course is None or run.state != RunState.RUNNING:
@@ -300,7 +379,7 @@ def _rescue(tick: Tick, run: RunRow, intent: Intent) -> bool:
     if run.state in FINAL:
         return True
     if run.state == RunState.ACCEPTED:
-        return False
+        return _defer(tick, intent) if run.blocked else False
     if run.state == RunState.RUNNING and run.paused_at is None:
         return let_go(tick, run)  # an earlier tick has taken over, and let the first tasks go
     rows = {row.name: tick.row(row) for row in tick.tx.tasks.of_run(run.id)}
@@ -397,6 +476,9 @@ def _numbers(course: Course, names: list[str]) -> set[int]:
 
 
 def _cancel(tick: Tick, run: RunRow, intent: Intent) -> bool:
+    if run.previous_state is not None:
+        admission.withdraw_restart(tick, run, before=intent.id)
+        return True
     if run.reopens and not _withdraw(tick, run, intent):  # else the parts come first: thinking them through has failed
         return False
     return cancel_run(tick, run.id, intent.reason, intent.detail)
@@ -423,7 +505,11 @@ def _withdraw(tick: Tick, run: RunRow, cancel: Intent) -> bool:
 
 
 def _retry(tick: Tick, run: RunRow, _: Intent) -> bool:
+    if run.state not in (RunState.FAILED, RunState.CANCELLED):
+        raise Unfit(f"the run is {run.state}; only a failed or cancelled run can be retried")
     retry_run(tick, run.id)
+    if run.state in FINAL:
+        raise Unfit("it has no task that a retry would run again, or it is being archived; try `rerun --from TASK`")
     return True
 
 
@@ -440,6 +526,7 @@ _ACTS: Mapping[str, Callable[[Tick, RunRow, Intent], bool]] = {
     "halt": _halt,
     "reline": reline,
     "lend": lend,
+    "admit": admission.on_admit,
     "pause": lambda tick, run, _: pause(tick, run),
     "resume": lambda tick, run, _: resume(tick, run),
     "release": lambda tick, run, _: run.state in FINAL or let_go(tick, run),

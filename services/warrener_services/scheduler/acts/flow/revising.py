@@ -27,6 +27,7 @@ from warrener.workflows.mending.forms import has_other_course, has_other_form, h
 from warrener.workflows.mending.revision import added_in
 from warrener.workflows.planning import Plan, TaskPlan
 from warrener.workflows.submission import facts_of
+from warrener_services.scheduler.acts.admission import queue_priority
 from warrener_services.scheduler.acts.dispatch.waiting import forget_passed, with_wait_of
 from warrener_services.scheduler.acts.flow.reforming import keep_ages
 from warrener_services.scheduler.acts.large_runs import LARGE_TASKS, task_row
@@ -144,6 +145,29 @@ def revise(
     keep_ages(tick, ages)
 
 
+def revise_unstarted(tick: Tick, run: RunRow, detail: Mapping[str, Any]) -> None:
+    """Revise a run that has no tasks yet; they will be planned from the new definition. Raises Unfit."""
+    _refuse_overtaken(tick, run, detail)
+    revised = _revised_run(run, detail)
+    is_other_work = (revised.digest, json.loads(revised.params)) != (run.digest, json.loads(run.params))
+    if is_other_work and any(one.what == "rescue" for one in tick.tx.intents.of_run(run.id)):
+        raise Unfit("it takes over the results of an earlier run, so only its priority can change before it starts")
+    definition, _ = _plan(tick, revised)
+    run.digest, run.params, run.priority, run.revised = revised.digest, revised.params, revised.priority, True
+    run.closing, run.on_failure = definition.closing, definition.on_failure
+    if definition.groups or run.groups:  # the store would keep the old groups in place of None
+        run.groups = compact(definition.groups or {})
+    run.queue_priority = queue_priority(tick, run)
+    tick.runs.touch(run)
+
+
+def _revised_run(run: RunRow, detail: Mapping[str, Any]) -> RunRow:
+    return replace(
+        run, digest=detail.get("digest", run.digest), priority=detail.get("priority", run.priority),
+        params=compact(detail["params"]) if "params" in detail else run.params,
+    )  # fmt: skip
+
+
 def _refuse_begun(tick: Tick, revision: Revision, rows: Iterable[TaskRow]) -> None:
     """Raise Unfit if tasks that have begun were named for a change; only a map that goes on can still take one."""
     for row in rows:
@@ -231,10 +255,7 @@ def _has_revised(done: Intervention) -> bool:
 
 def _revision(tick: Tick, run: RunRow, course: Course, detail: Mapping[str, Any]) -> Revision:
     """Plan a run anew; raises Unfit."""
-    revised = replace(
-        run, digest=detail.get("digest", run.digest), priority=detail.get("priority", run.priority),
-        params=compact(detail["params"]) if "params" in detail else run.params,
-    )  # fmt: skip
+    revised = _revised_run(run, detail)
     (_, old), (definition, new) = _plan(tick, run), _plan(tick, revised)
     revised.groups = compact(definition.groups) if definition.groups else None
     numbers = {row.name: row.n for row in course.rows.values() if row.parent is None}

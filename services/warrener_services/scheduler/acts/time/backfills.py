@@ -15,12 +15,12 @@ from .ledger import AT_ONCE, LOOK_AGAIN, FireLedger
 
 def fill(ledger: FireLedger, row: ScheduleRow, backfill: BackfillRow) -> datetime | None:
     """Start the next runs of a backfill, or end it; return when to look again."""
-    now, going = ledger.tick.now, ledger.going(row.name, backfill.id)
+    now, slots = ledger.tick.now, ledger.slots
     if backfill.wish == "cancelled":
         backfill.finished_at = now
     if backfill.wish != "running":
         return None
-    if len(going) >= backfill.parallel:
+    if not slots.has_room(row.name, backfill.id, backfill.parallel):
         return now + LOOK_AGAIN
     schedule = schedule_of(backfill.deployed.rule or "")
     timetable = schedule.timetable.within(backfill.begins_at, backfill.ends_at)
@@ -35,15 +35,17 @@ def fill(ledger: FireLedger, row: ScheduleRow, backfill: BackfillRow) -> datetim
             backfill.existing += 1
         elif ledger.must_wait(backfill.deployed):
             return now
-        elif len(going) >= backfill.parallel or not ledger.has_quota(backfill.deployed.owner):
+        elif not slots.has_room(row.name, backfill.id, backfill.parallel) or not ledger.has_quota(
+            backfill.deployed.owner
+        ):
             return now + LOOK_AGAIN
-        elif ledger.start(fire, backfill.deployed, schedule, backfill.task_class).run is None:
+        elif ledger.start(fire, backfill.deployed, schedule, backfill).run is None:
             backfill.refused += 1
         else:
             backfill.started += 1
             row.filled_to = max(logical, row.filled_to or logical)
         backfill.cursor = logical
-    if len(times) == AT_ONCE or going:
+    if len(times) == AT_ONCE or slots.holders(row.name, backfill.id):
         return now if len(times) == AT_ONCE else now + LOOK_AGAIN
     backfill.finished_at = now
     return None

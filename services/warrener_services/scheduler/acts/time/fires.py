@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
+from functools import partial
 from zoneinfo import ZoneInfo
 
 from warrener.rules.alerts import Alert, AlertKind
@@ -13,7 +14,7 @@ from warrener.store.intents import Wish
 from warrener.store.schedules import CLOCK, DeployedRow, FireRow, ScheduleRow, new_fire
 from warrener.values.zones import stamp, zone_of
 from warrener.workflows.time.reading import readable_schedule
-from warrener_services.scheduler.acts.placing.concurrency import SUPERSEDED
+from warrener_services.scheduler.acts.admission import SUPERSEDED
 
 from .ledger import AT_ONCE, LOOK_AGAIN, FireLedger
 
@@ -24,7 +25,7 @@ class Firing:
     def __init__(self, ledger: FireLedger, row: ScheduleRow, schedule: Schedule) -> None:
         self._ledger, self._row, self._schedule = ledger, row, schedule
         self._tick, self._now = ledger.tick, ledger.tick.now
-        self._going = ledger.going(row.name, CLOCK)
+        self._going = ledger.slots.holders(row.name, CLOCK)
         self._stored = row.waiting
         """How many waiting fires were not read yet; they are older than those of `_waiting`."""
         self._waiting: list[FireRow] = []
@@ -119,10 +120,10 @@ class Firing:
 
     def _start_waiting(self) -> datetime | None:
         """Start the fires whose turn it is; return when to look at the others."""
-        has_room, going = self._schedule.has_room, len(self._going)
-        stored = self._read(AT_ONCE if has_room(going + 1) else 1) if has_room(going) else []
+        has_room = partial(self._ledger.slots.has_room, self._row.name, CLOCK, self._schedule.max_active)
+        stored = self._read(AT_ONCE if has_room(runs=2) else 1) if has_room() else []
         while self._stored or self._waiting:
-            if not has_room(len(self._going)):
+            if not has_room():
                 return self._now + LOOK_AGAIN
             is_stored = not self._waiting if self._newest_first else self._stored > 0
             if (is_stored and not stored) or self._ledger.must_wait(self._row.deployed):

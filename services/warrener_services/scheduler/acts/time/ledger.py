@@ -6,19 +6,19 @@ from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta
 
 from warrener.errors import InvalidWorkflow
-from warrener.ids import RunId, new_run_id
+from warrener.ids import new_run_id
 from warrener.messages.submissions import RunRequest
 from warrener.rules.time.schedule import Schedule
 from warrener.rules.time.timetable import FireReason
-from warrener.runs import FINAL
 from warrener.store.runs import RunRow
-from warrener.store.schedules import CLOCK, DeployedRow, FireRow, FireState, ScheduleRow, home_shard
+from warrener.store.schedules import CLOCK, BackfillRow, DeployedRow, FireRow, FireState, ScheduleRow, home_shard
 from warrener.values.bounds import storable
 from warrener.values.zones import stamp
 from warrener.workflows.definition import Definition
 from warrener.workflows.submission import Planner
 from warrener.workflows.templates.filters import Effort
 from warrener.workflows.time.params import params_at
+from warrener_services.scheduler.acts.admission import OriginSlots, quota_refusal
 from warrener_services.scheduler.acts.placing.paths import read_run_times
 from warrener_services.scheduler.acts.submissions import take_in
 from warrener_services.scheduler.tick.tick import MOST_PLANNING, Tick
@@ -42,9 +42,7 @@ class FireLedger:
         }
         self._texts: dict[str, str] = {}
         self._last_started: str | None = None
-        ended = {run.id for run in tick.runs.ended if run.state in FINAL}
-        stored = tick.tx.schedules.going([row.name for row in rows])
-        self._going = {key: [run for run in runs if run not in ended] for key, runs in stored.items()}
+        self.slots = OriginSlots(tick, [row.name for row in rows])
 
     @property
     def is_full(self) -> bool:
@@ -54,10 +52,6 @@ class FireLedger:
     def must_wait(self, deployed: DeployedRow) -> bool:
         """Return whether a schedule has to leave its next run to a later tick; it may always start one."""
         return self.is_full or (self._last_started == deployed.schedule and not self.tick.cpu.allows(deployed))
-
-    def going(self, schedule: str, origin: str) -> list[RunId]:
-        """Return the unfinished runs of a schedule's clock, or of a backfill."""
-        return self._going.setdefault((schedule, origin), [])
 
     def with_runs(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
         """Return those of some logical times that have a run."""
@@ -69,9 +63,7 @@ class FireLedger:
 
     def has_quota(self, owner: str) -> bool:
         """Tell whether an owner may have one more run, and count it."""
-        tick = self.tick
-        most = tick.book.scheduling.file.quota(owner).max_queued
-        return tick.book.open_runs.let_in(tick.tx, owner, 1, most, tick.now) is None
+        return quota_refusal(self.tick, owner) is None
 
     def keep(self, fire: FireRow) -> FireRow:
         """Write a fire with this tick."""
@@ -82,26 +74,34 @@ class FireLedger:
         """Decide that a fire gets no run."""
         return self.keep(fire._replace(state=FireState.SKIPPED, reason=reason, detail=detail, at=self.tick.now))
 
-    def start(self, fire: FireRow, deployed: DeployedRow, schedule: Schedule, task_class: str | None = None) -> FireRow:
+    def start(
+        self, fire: FireRow, deployed: DeployedRow, schedule: Schedule, backfill: BackfillRow | None = None
+    ) -> FireRow:
         """Give a fire its run; it is skipped as `refused` if none can be made."""
         text, self._last_started = self._text(deployed), deployed.schedule
         try:
-            run = self._run(fire, deployed, schedule, Definition.accepted(text), task_class)
+            run = self._run(fire, deployed, schedule, Definition.accepted(text), backfill)
         except InvalidWorkflow as error:
             return self.skip(fire, FireReason.REFUSED, storable(error.problems[0][:_LONGEST_DETAIL]))
         take_in(self.tick, run, text)
-        self.going(fire.schedule, fire.origin).append(run.id)
+        self.slots.take(run)
         return self.keep(fire._replace(state=FireState.STARTED, run=run.id, version=deployed.version, at=self.tick.now))
 
     def _started(self, schedule: str) -> set[datetime]:
         return {fire.logical_time for fire in self.fires.values() if fire.schedule == schedule and fire.run}
 
     def _run(
-        self, fire: FireRow, deployed: DeployedRow, schedule: Schedule, definition: Definition, task_class: str | None
+        self,
+        fire: FireRow,
+        deployed: DeployedRow,
+        schedule: Schedule,
+        definition: Definition,
+        backfill: BackfillRow | None,
     ) -> RunRow:
         tick, terms, planner, work = self.tick, self.tick.terms, Planner(definition, len(self.tick.runs.new)), Effort()
         try:
             params = params_at(schedule, fire.logical_time, work)
+            task_class = None if backfill is None else backfill.task_class
             request = RunRequest(key="fire", params=params, logical_time=fire.logical_time, task_class=task_class)
             run = planner.run(
                 deployed.owner, request, now=tick.now, shards=terms.shards, rng=terms.rng, project=deployed.project
@@ -113,6 +113,8 @@ class FireLedger:
             run.id = new_run_id(tick.now, run.shard, terms.rng)
         run.key = f"{run.workflow}@{stamp(fire.logical_time)}/{run.id}"  # with its id, nobody can have taken it
         run.origin = fire.origin
+        if backfill is not None:
+            run.origin_max, run.when_full = backfill.parallel, None
         run.counts_from = fire.logical_time if fire.origin == CLOCK and fire.reason is None else None
         return run
 

@@ -31,9 +31,10 @@ def keep_time(tick: Tick) -> bool:
 
 
 def stir_schedules(tick: Tick) -> None:
-    """Stir the schedules of the runs that this tick has ended, and be awake for the next fire."""
+    """Stir the schedules of the runs that have ended or wait for a slot, and be awake for the next fire."""
     book = tick.book
-    if names := {schedule_name(run.project, run.workflow) for run in tick.runs.ended if run.origin is not None}:
+    ended = {schedule_name(run.project, run.workflow) for run in tick.runs.ended if run.origin is not None}
+    if names := ended | tick.runs.stirred:
         tick.changes.stirred = [(home_shard(name, tick.terms.shards), name) for name in sorted(names)]
         book.fire_at, book.is_firing = min(book.fire_at or tick.now, tick.now + _GATHER), True
     if book.is_firing:

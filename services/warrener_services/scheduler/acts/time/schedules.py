@@ -60,6 +60,7 @@ def _visit(ledger: FireLedger, row: ScheduleRow, backfills: Sequence[BackfillRow
     if tick.book.is_aside(tick.doing, tick.now):
         row.due_at = tick.book.aside[tick.doing]
         return
+    ledger.slots.admit_waiting(row)
     if row.deployed.rule is None:
         wind_up(ledger, row)
     else:

@@ -52,15 +52,6 @@ def test_nobody_cancels_the_run_of_another_owner(yard: Yard) -> None:
     assert {yard.rig.run(run).state for run in runs} == {"succeeded"}
 
 
-def test_a_run_is_not_opened_again_while_its_key_is_taken(yard: Yard) -> None:
-    first, _ = (submit(yard, "queue").run for _ in range(2))
-    yard.work(20, lambda: yard.rig.run(first).finished_at)
-    yard.wish(first, "rerun", tasks=["a"])
-    yard.work(2)
-    (done,) = yard.rig.do(lambda tx: tx.intents.interventions(first))
-    assert "ask again after that" in done.problem
-
-
 def test_the_newest_runs_stay_when_several_come_at_once(yard: Yard) -> None:
     top, runs = {"concurrency": {"key": "k", "max": 2, "when_full": "cancel_running"}}, []
     for _ in range(2):
