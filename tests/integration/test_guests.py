@@ -92,12 +92,23 @@ async def test_only_what_is_missing_travels_and_nothing_stays(
     west = await sites.west(jobs_at=f"ssh://127.0.0.1:{sites.way.port}{tmp_path}/third" if behind_ssh else "")
     for attempt, script in enumerate(["sort data/words > data/sorted", "touch data/empty"], 1):
         guest = sites.guest(west, script, inputs=["data"], outputs=["data"], attempt=attempt)
+        guest.order = guest.order.model_copy(update={"iteration": attempt})
         await west.performer.perform(guest)
         await west.performer.forget(guest.ref)
     left = {file.name: file.read_text() for file in sites.run.glob("data/*")}
     assert left == {"words": "b\na\n", "sorted": "a\nb\n", "empty": ""}
     assert (sites.steps.count("read"), sites.steps.count("write")) == (1, 2)
     await until(lambda: not sites.left(west))
+
+
+async def test_next_attempt_at_another_site_finds_the_original_inputs(sites: TwoSites) -> None:
+    (sites.run / "count").write_text("")
+    west = await sites.west()
+    for attempt in (1, 2):
+        guest = sites.guest(west, "echo x >>count", inputs=["count"], outputs=["count"], attempt=attempt)
+        await west.performer.perform(guest)
+        await west.performer.forget(guest.ref)
+    assert (sites.run / "count").read_text() == "x\n"
 
 
 async def test_files_go_on_after_cuts_in_both_directions(sites: TwoSites) -> None:

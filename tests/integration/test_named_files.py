@@ -96,3 +96,26 @@ async def test_an_attempt_whose_successor_has_begun_changes_nothing(worker):
     found.log = late.log
     assert (await late.failure(found)).cause in (Cause.LOST, Cause.EXIT)
     assert left(worker) == {"words": "b\na\n", "done": "new\n"}
+
+
+@pytest.mark.parametrize("is_forgotten", [False, True])
+async def test_output_that_replaces_an_input_is_applied_once(tmp_path, is_forgotten):
+    first = Worker(tmp_path)
+    first.run_folder.mkdir(parents=True)
+    (first.run_folder / "count").write_text("")
+    for attempt, worker in enumerate([first, first.again("job-other")], 1):
+        assignment = worker.assignment("echo x >>count", inputs=["count"], outputs=["count"], attempt=attempt)
+        await worker.performer.perform(assignment)
+        if is_forgotten:  # as after a report that came too late
+            await worker.performer.forget(assignment.ref)
+    assert (first.run_folder / "count").read_text() == "x\n"
+
+
+async def test_cache_key_describes_the_inputs_that_the_next_attempt_finds(tmp_path):
+    worker = Worker(tmp_path)
+    worker.run_folder.mkdir(parents=True)
+    (worker.run_folder / "count").write_text("")
+    errand = {"digest": ["count"], "fast": False}
+    before = await worker.performer.perform(worker.assignment(errand=errand))
+    await worker.performer.perform(worker.assignment("echo x >>count", inputs=["count"], outputs=["count"], attempt=2))
+    assert await worker.performer.perform(worker.assignment(errand=errand, attempt=3)) == before

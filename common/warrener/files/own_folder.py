@@ -5,10 +5,16 @@
     outputs       the names of its outputs, written before the first of them moves
     before/<i>    what had the name of an output
 
-Outputs move by renaming. Which of them have moved can be seen, so a worker that dies meanwhile finishes or undoes it in
-its next life. The folder stays until the attempt's report is safe. If another attempt of the task begins before, the
-folder gets another name first, so that its worker can move nothing any more. If only some outputs have moved, they are
-taken back then.
+Outputs move by renaming. It is visible which of them have moved, so a worker that dies meanwhile can finish or undo the
+move after its restart. The directory stays until the attempt's report has been acknowledged.
+
+Every attempt must find the inputs that the first attempt found. So a new attempt renames the directories of earlier
+attempts, which keeps their workers from moving anything more, and rolls their outputs back. Two things are not rolled
+back: the complete outputs of another iteration of `repeat`, and outputs that somebody has changed since.
+
+A worker cannot know whether another attempt will follow: its report may have come too late, or a user may rerun the
+task. If outputs overlap the job's own inputs, the directory therefore moves to `<site>/replaced/<run>/<n>` instead of
+being deleted. It stays there until the next attempt begins, or until the run's files are cleaned up.
 """
 
 from __future__ import annotations
@@ -24,8 +30,9 @@ from typing import NamedTuple
 
 from warrener.errors import Cause, TaskFailed
 from warrener.files.regular import entered, read_regular, replace_regular
-from warrener.files.removal import empty_aside, set_aside
-from warrener.files.trees import found, matching, parent, set_mode
+from warrener.files.removal import ASIDE, empty_aside, set_aside
+from warrener.files.site import REPLACED
+from warrener.files.trees import fingerprint, found, matching, overlaps, parent, set_mode
 from warrener.ids import AttemptRef
 
 _LOST = "lost-"
@@ -38,6 +45,11 @@ class _Moving(NamedTuple):
 
     names: Sequence[str]
     made: Sequence[str]
+    fingerprints: Sequence[str]
+    """One for each name. They show whether the run directory still has these outputs, unchanged."""
+    changes_inputs: bool
+    attempt: int
+    iteration: int
 
 
 class OwnFolder:
@@ -46,41 +58,66 @@ class OwnFolder:
     def __init__(self, work: Path, ref: AttemptRef) -> None:
         self._work, self._ref = work, ref
         self.folder = work / ref.file_name
+        self._retained = work.with_name(REPLACED) / ref.run / str(ref.n)
 
     @property
     def files(self) -> Path:
         return self.folder / "files"
 
-    def begin(self, run: Path) -> None:
-        """Make it, and undo what earlier attempts of the task have left half done.
+    def begin(self, run: Path, iteration: int = 1) -> None:
+        """Create the directory, and roll back the outputs of the task's earlier attempts.
 
-        Raises TaskFailed if a later one has begun.
+        Args:
+            run: The run directory.
+            iteration: The iteration of `repeat` that this attempt belongs to.
+
+        Raises:
+            TaskFailed: A later attempt has begun.
         """
         self._work.mkdir(mode=0o700, parents=True, exist_ok=True)
         task = f"{self._ref.run}-{self._ref.n}"
         others = [match for match in map(_FOLDER.fullmatch, os.listdir(self._work)) if match and match[1] == task]  # noqa: PTH208
         if any(int(other[2]) > self._ref.attempt for other in others):
             raise superseded()
-        for other in others:
-            lost = self._work / f"{_LOST}{other[1]}-{other[2]}"
-            if other[0] != lost.name:
-                with suppress(FileNotFoundError):  # its worker has just removed it
-                    (self._work / other[0]).rename(lost)
-            _undo(lost, run)
-            set_aside(self._work, lost.name)
+        for other in sorted(others, key=lambda other: -int(other[2])):
+            self._roll_back(self._work / other[0], f"{task}-{other[2]}", run, iteration)
+        # This comes second, because the worker of an earlier attempt may have moved its directory there meanwhile.
+        if (retained := _moving(self._retained)) is not None:
+            if retained.attempt >= self._ref.attempt:
+                raise superseded()
+            self._roll_back(self._retained, f"{task}-{retained.attempt}", run, iteration)
         self.files.mkdir(mode=0o700, parents=True)
+
+    def _roll_back(self, folder: Path, name: str, run: Path, iteration: int) -> None:
+        lost = self._work / f"{_LOST}{name}"
+        with suppress(FileNotFoundError):  # its worker has just removed it
+            folder.rename(lost)
+        if (moving := _moving(lost)) is not None:
+            _undo(lost, run, also_all=moving.iteration == iteration)
+        set_aside(self._work, lost.name)
 
     @property
     def is_moving(self) -> bool:
         """Whether outputs have begun to move."""
         return _moving(self.folder) is not None
 
-    def move_outputs(self, names: Sequence[str], run: Path, moved: Callable[[], None] = lambda: None) -> None:
-        """Move the outputs with these names into the run's folder, or go on with that; `moved` hears of each.
+    def move_outputs(
+        self, names: Sequence[str], run: Path, moved: Callable[[], None] = lambda: None, *,
+        inputs: Sequence[str] = (), iteration: int = 1,
+    ) -> None:  # fmt: skip
+        """Move the outputs into the run directory, or continue an interrupted move.
 
-        Raises TaskFailed if one is missing, or if another attempt has begun.
+        Args:
+            names: The declared outputs.
+            run: The run directory.
+            moved: Called after each output has moved.
+            inputs: The declared inputs.
+            iteration: The iteration of `repeat` that this attempt belongs to.
+
+        Raises:
+            TaskFailed: An output is missing, or another attempt has begun.
         """
-        moving = _moving(self.folder) or self._begin_to_move(names, run)
+        moving = _moving(self.folder) or self._begin_to_move(names, run, inputs, iteration)
         for number, name in enumerate(moving.names):
             _move(self.folder, number, name, run)
             moved()
@@ -93,11 +130,25 @@ class OwnFolder:
 
     def remove(self) -> None:
         """Remove it, and what others have left, perhaps millions of files. The outputs stay in the run's folder."""
-        if self.folder.exists():
+        if not self.folder.exists():
+            return
+        moving = _moving(self.folder)
+        if moving is not None and moving.changes_inputs:
+            self._retain(moving)
+        else:
             set_aside(self._work, self.folder.name)
-            empty_aside(self._work, lambda: None)
+        empty_aside(self._work, lambda: None)
 
-    def _begin_to_move(self, names: Sequence[str], run: Path) -> _Moving:
+    def _retain(self, moving: _Moving) -> None:
+        """Keep what a rollback needs, without the job's scratch files and its copies of the inputs."""
+        if not _is_partial(self.folder, moving):
+            with suppress(FileNotFoundError):
+                self.files.rename(self._work / f"{ASIDE}{secrets.token_hex(8)}")
+        self._retained.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with suppress(FileNotFoundError):  # a later attempt has just taken it
+            self.folder.rename(self._retained)
+
+    def _begin_to_move(self, names: Sequence[str], run: Path, inputs: Sequence[str], iteration: int) -> _Moving:
         if not self.folder.exists():
             raise superseded()
         for name in names:
@@ -108,7 +159,10 @@ class OwnFolder:
             set_mode(self.files, file)
         tops = [name for name in files if not any(str(above) in files for above in Path(name).parents)]
         above = {str(folder) for name in tops for folder in Path(name).parents} - {"."}
-        moving = _Moving(tops, sorted(name for name in above if not os.path.lexists(run / name)))
+        moving = _Moving(
+            tops, sorted(name for name in above if not os.path.lexists(run / name)),
+            [fingerprint(self.files, name) for name in tops], overlaps(tops, inputs), self._ref.attempt, iteration,
+        )  # fmt: skip
         (self.folder / "before").mkdir(exist_ok=True)
         with entered(self.folder) as inside:
             replace_regular(inside, "outputs", json.dumps(moving).encode(), sync=True)
@@ -137,14 +191,21 @@ def _move(folder: Path, number: int, name: str, run: Path) -> None:
         os.rename(output, output.name, dst_dir_fd=above)
 
 
+def _is_partial(folder: Path, moving: _Moving) -> bool:
+    return any(os.path.lexists(folder / "files" / name) for name in moving.names)
+
+
 def _undo(folder: Path, run: Path, *, also_all: bool = False) -> None:
     moving = _moving(folder)
-    if moving is None or not (also_all or any(os.path.lexists(folder / "files" / name) for name in moving.names)):
+    if moving is None or not (also_all or _is_partial(folder, moving)):
         return
     for number, name in enumerate(moving.names):
         output, before = folder / "files" / name, folder / "before" / str(number)
         with suppress(OSError), parent(run, name) as above:
-            if not os.path.lexists(output):
+            if not os.path.lexists(output) and os.path.lexists(run / name):
+                if fingerprint(run, name) != moving.fingerprints[number]:
+                    continue  # another task has written it since
+                output.parent.mkdir(parents=True, exist_ok=True)
                 os.rename(output.name, output, src_dir_fd=above)
             if os.path.lexists(before):
                 os.rename(before, output.name, dst_dir_fd=above)

@@ -9,6 +9,7 @@
 <root>/keepers/<worker>/            which of several workers with this name acts; jobs of batch systems look at it
 <root>/out/<run>-<n>-<attempt>/     where the job may leave its output
 <root>/work/<run>-<n>-<attempt>/    the own folder of a job that names its files
+<root>/replaced/<run>/<n>/          the inputs that a job has replaced by its outputs, for its next attempt
 <root>/printed/<run>-<n>-<attempt>  the whole of a long log, for a time
 <root>/inputs/<sha256>              files that were staged, for other runs that want the same ones
 <root>/packs/<sha256>               packs of code, for other runs that want the same ones
@@ -27,6 +28,7 @@ from pathlib import Path
 from warrener.ids import DEFAULT_PROJECT, RunId, WorkerName
 
 ID_FILE = "site-id"
+REPLACED = "replaced"
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +52,10 @@ class Site:
     @property
     def work(self) -> Path:
         return self.root / "work"
+
+    @property
+    def replaced(self) -> Path:
+        return self.root / REPLACED
 
     @property
     def removed(self) -> Path:

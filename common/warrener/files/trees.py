@@ -102,6 +102,45 @@ def belonging(files: Iterable[JobFile], names: Iterable[str]) -> list[JobFile]:
     return [file for file in files if belongs(PurePosixPath(file.name).parts) and steps_of(file.name)]
 
 
+def overlaps(paths: Iterable[str], names: Iterable[str]) -> bool:
+    """Return whether any path equals, contains or lies inside something that one of the names matches.
+
+    Args:
+        paths: Relative paths without wildcards.
+        names: Relative paths in which `*` stands for any characters except `/`.
+    """
+    wanted = {PurePosixPath(name).parts for name in names}
+    patterns = [one for one in wanted if "*" in "".join(one)]
+    prefixes = {one[:length] for one in wanted for length in range(1, len(one) + 1)}
+    return any(
+        parts in prefixes
+        or any(parts[:length] in wanted for length in range(1, len(parts)))
+        or any(all(map(_fits, pattern, parts)) for pattern in patterns)
+        for parts in (PurePosixPath(path).parts for path in paths)
+    )
+
+
+def fingerprint(folder: Path, name: str) -> str:
+    """Return a text that survives moving a file or directory, but changes when anything in it is written or replaced.
+
+    Args:
+        folder: The directory that contains it.
+        name: Its relative path, without wildcards.
+
+    Returns:
+        A digest of the inode numbers, sizes and modification times; empty if they cannot be read.
+    """
+    digest = hashlib.sha256()
+    try:
+        for file in sorted(islice(_all_of(folder, name), MOST_FILES + 1)):
+            stats = os.lstat(folder / file.name)
+            modified_ns = stats.st_mtime_ns if file.kind == "file" else 0  # moving a directory may change its time
+            digest.update(ascii((file.name, stats.st_ino, file.size_bytes, modified_ns)).encode())
+    except (OSError, TaskFailed):
+        return ""
+    return digest.hexdigest()
+
+
 def described(folder: Path, file: JobFile, known: MutableMapping[Stamp, str] | None = None) -> JobFile:
     """Return a file as it is now, with its digest; raises OSError without it.
 

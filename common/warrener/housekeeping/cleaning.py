@@ -220,7 +220,7 @@ class Cleaning:
 
     def _empty(self, cleaned: Cleaned) -> None:
         site = self._site
-        folders = (site.environments, site.attempts, site.outputs, site.inputs, site.work)
+        folders = (site.environments, site.attempts, site.outputs, site.inputs, site.work, site.replaced)
         for folder in (*run_folders(site), *folders):
             try:
                 left = empty_aside(folder, self._step)

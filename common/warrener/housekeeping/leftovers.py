@@ -42,7 +42,7 @@ class UsedEnvironment:
 def left_by_runs(site: Site) -> dict[RunId, list[Place]]:
     """Return the places with folders of runs."""
     found: dict[RunId, list[Place]] = {}
-    folders = [(folder, _RUN) for folder in run_folders(site)]
+    folders = [(folder, _RUN) for folder in (*run_folders(site), site.replaced)]
     folders += [(folder, _ATTEMPT) for folder in (site.attempts, site.outputs, site.work)]
     for folder, pattern in folders:
         for run, name in _named(folder, pattern):

@@ -67,6 +67,8 @@ class Order(AttemptPart):
     """How far the attempt before was, by its own words: a line as `warrener.rules.progress` reads it."""
     first_attempt: int = Field(default=1, ge=1, le=2**31 - 1)
     """The first attempt that did the same work as this one. Attempts with the same value share their checkpoint."""
+    iteration: int = Field(default=1, ge=1, le=LARGEST)
+    """The iteration of a job with `repeat`. A job builds on the outputs of earlier iterations, not earlier attempts."""
     code_at: PackAddress | None = None
     """Set for a job with `code`, if the store has that pack."""
     run_site: RunSite | None = None

@@ -85,7 +85,7 @@ class Carried:
         """Make that folder, with inputs and code; raises TaskFailed for a missing one. Elsewhere, it waits for room."""
         own, run = OwnFolder(self._site.work, order.ref), self._run_of(order)
         with _told("its inputs cannot be brought"):
-            await in_thread(own.begin, run)
+            await in_thread(own.begin, run, order.iteration)
             into = own.files if order.run_site is not None and self._elsewhere is None else run
             packed = {*await self._code.bring(code, order.code_at, tell, into)} if code else set()
             if order.run_site is not None:
@@ -126,7 +126,10 @@ class Carried:
         """Let the outputs be in the run's folder; raises TaskFailed if one is missing."""
         own, run = OwnFolder(self._site.work, order.ref), self._run_of(order)
         with _told("its outputs cannot be moved into the run's folder"):
-            await asyncio.to_thread(own.move_outputs, names, run, lambda: crash_point("worker.moved-output"))
+            await asyncio.to_thread(
+                own.move_outputs, names, run, lambda: crash_point("worker.moved-output"),
+                inputs=order.body.get("inputs", ()), iteration=order.iteration,
+            )  # fmt: skip
 
     async def deliver(self, order: Order, names: Sequence[str], tell: Tell) -> None:
         """Do that for a guest. It may take long, and may be cancelled."""

@@ -11,6 +11,7 @@ import os
 import secrets
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path, PurePosixPath
 
 from warrener.errors import Cause, TaskFailed
@@ -18,7 +19,7 @@ from warrener.files.own_folder import OwnFolder
 from warrener.files.regular import entered, read_regular, replace_regular
 from warrener.files.site import Site
 from warrener.files.threads import in_thread
-from warrener.files.trees import Stamp, copied, described, inputs, parent
+from warrener.files.trees import Stamp, copied, described, inputs, matching, parent
 from warrener.messages.orders import Order
 from warrener.target import JobFile
 from warrener.values.json_text import Json
@@ -39,6 +40,8 @@ class Errands:
         if order.run_site is not None:
             raise TaskFailed(Cause.ERROR, "its run has its folder at another site")
         if "digest" in errand:
+            # The digest has to describe the inputs that the job will find, so earlier outputs are rolled back first.
+            await in_thread(OwnFolder(self._site.work, order.ref).begin, self._folder(order), order.iteration)
             return await in_thread(lambda: self._digest(self._folder(order), errand["digest"], fast=errand["fast"]))
         try:
             await self._fetch(order, errand)
@@ -61,13 +64,16 @@ class Errands:
         own, names = OwnFolder(self._site.work, order.ref), errand["fetch"]
         theirs = self._site.run_folder(errand["run"], order.project)
         expected = await in_thread(read_regular, _mark_of(theirs, errand["n"], errand["attempt"]), 100)
-        await in_thread(own.begin, self._folder(order))
+        await in_thread(own.begin, self._folder(order), order.iteration)
         pieces = copied(theirs, await in_thread(inputs, theirs, names), own.files)
         while not await in_thread(lambda: next(pieces, True)):
             pass
         if (await in_thread(self._digest, own.files, names)).encode() != expected:
             raise OSError("its digest differs")
-        await in_thread(own.move_outputs, names, self._folder(order))
+        run = self._folder(order)
+        # The message does not name the job's inputs. Any file that is replaced could be one.
+        replaced = await in_thread(lambda: [name for name in names if matching(run, name)])
+        await in_thread(partial(own.move_outputs, names, run, inputs=replaced, iteration=order.iteration))
 
     def _folder(self, order: Order) -> Path:
         return self._site.run_folder(order.run, order.project)

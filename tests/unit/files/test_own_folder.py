@@ -60,7 +60,7 @@ def moves(place: Place) -> None:
 
 
 def moves_some(place: Place) -> None:
-    moving = place.own(1)._begin_to_move(OUTPUTS, place.run)
+    moving = place.own(1)._begin_to_move(OUTPUTS, place.run, (), 1)
     for number, name in enumerate(moving.names[:2]):
         _move(place.own(1).folder, number, name, place.run)
 
@@ -148,3 +148,54 @@ def test_an_attempt_begins_without_removing_what_others_have_left(place: Place) 
     assert gone == {path.name for path in place.work.glob(".gone-*")} != set()
     place.own(1).remove()
     assert not list(place.work.glob(".gone-*"))
+
+
+def replaces_inputs(place: Place) -> None:
+    place.own(1).move_outputs(OUTPUTS, place.run, inputs=["table"])
+    place.own(1).remove()
+
+
+def test_next_attempt_finds_the_original_files_wherever_the_first_was_killed(tmp_path: Path) -> None:
+    for place in killed_at_each_step(tmp_path, replaces_inputs):
+        place.own(2).begin(place.run)
+        assert place.files == OLD
+
+
+def test_interrupted_rollback_is_finished_by_the_following_attempt(tmp_path: Path) -> None:
+    for place in killed_at_each_step(tmp_path, lambda place: place.own(2).begin(place.run), before=replaces_inputs):
+        place.own(2).remove()
+        place.own(3).begin(place.run)
+        assert place.files == OLD
+
+
+@pytest.mark.parametrize(
+    ("name", "is_input"),
+    [("table", True), ("./ta*", True), ("done/stale", True), ("d*/x", True), ("new", True), ("other", False),
+     ("new/deep/sibling", False)],
+)  # fmt: skip
+def test_replaced_files_are_retained_only_if_outputs_overlap_inputs(place: Place, name: str, is_input: bool) -> None:
+    place.own(1).move_outputs(OUTPUTS, place.run, inputs=[name])
+    place.own(1).remove()
+    assert not list(place.run.parent.rglob("waste"))
+    place.own(2).begin(place.run)
+    assert place.files == (OLD if is_input else NEW)
+
+
+def test_next_iteration_builds_on_the_outputs_of_the_previous_one(place: Place) -> None:
+    replaces_inputs(place)
+    place.own(2).begin(place.run, iteration=2)
+    assert place.files == NEW
+
+
+def test_rollback_keeps_what_another_task_has_written_since(place: Place) -> None:
+    replaces_inputs(place)
+    write(place.run, {"table": "newer", "done/y": "newer"})
+    place.own(2).begin(place.run)
+    assert place.files == {"done": None, "done/x": "new", "done/y": "newer", "table": "newer", "other": "old"}
+
+
+def test_stale_attempt_does_not_roll_back_its_finished_successor(place: Place) -> None:
+    replaces_inputs(place)
+    with pytest.raises(TaskFailed, match="another attempt of the task has begun"):
+        place.own(0).begin(place.run)
+    assert place.files == NEW

@@ -47,7 +47,7 @@ def site(tmp_path: Path) -> Site:
     site = Site("meadow", tmp_path)
     for run in (RUNNING, SUCCEEDED, FAILED, UNKNOWN):
         of_attempt = [folder / f"{run}-0-1" for folder in (site.attempts, site.outputs, site.work)]
-        for folder in (site.run_folder(run), *of_attempt):
+        for folder in (site.run_folder(run), site.replaced / run, *of_attempt):
             folder.mkdir(parents=True)
             (folder / "result").write_text("7")
     (site.runs / "notes").mkdir()
@@ -83,6 +83,7 @@ def test_all_that_runs_left_goes_when_they_are_over(site: Site) -> None:
     assert done.trouble == []
     assert names(site.runs) == {RUNNING, UNKNOWN, "notes"}
     assert names(site.attempts) == names(site.outputs) == names(site.work) == {f"{RUNNING}-0-1", f"{UNKNOWN}-0-1"}
+    assert names(site.replaced) == {RUNNING, UNKNOWN}
     assert "submit it anew" in site.remark(FAILED)
     assert site.remark(SUCCEEDED) == ""
 

@@ -81,10 +81,10 @@ class _Steps:
         self._own, self._run = OwnFolder(site.work, ref), site.run_folder(ref.run, project)
         self._site, self._digests = site, digests
 
-    def begin(self, names: list[str]) -> list[JobFile]:
+    def begin(self, names: list[str], iteration: int) -> list[JobFile]:
         """Fence the attempts before this one; return its inputs."""
         if not os.path.lexists(self._own.folder / "lock"):
-            self._own.begin(self._run)
+            self._own.begin(self._run, iteration)
             (self._own.folder / "lock").touch(0o600)
         return [described(self._run, file, self._digests) for file in inputs(self._run, names)]
 
@@ -122,9 +122,9 @@ class _Steps:
                 self._settle(part, file)
             self._drop(part)
 
-    def move(self, names: list[str]) -> None:
+    def move(self, names: list[str], input_names: list[str], iteration: int) -> None:
         with self._alone():
-            self._own.move_outputs(names, self._run)
+            self._own.move_outputs(names, self._run, inputs=input_names, iteration=iteration)
 
     def remove(self, with_outputs: bool) -> None:  # noqa: FBT001 - as it travels
         with suppress(TaskFailed), self._alone():

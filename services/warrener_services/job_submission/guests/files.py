@@ -70,7 +70,7 @@ class Guests:
     async def bring(self, order: Order, names: Sequence[str], folder: Path, tell: Tell) -> None:
         """Let the inputs be in a folder."""
         guest = await self._admit(order)
-        await self._patiently(order, partial(self._bring, guest, names, folder, tell), tell)
+        await self._patiently(order, partial(self._bring, guest, names, folder, tell, order.iteration), tell)
         await self._aside(inputs, folder, names)  # the other site could leave one out, or send a link to anywhere
 
     async def deliver(self, order: Order, names: Sequence[str], folder: Path, tell: Tell) -> None:
@@ -78,7 +78,8 @@ class Guests:
         guest = await self._admit(order)
         await self._aside(_refuse_holes, folder, names)
         files = await self._aside(self._cache.keep, folder, names)
-        await self._patiently(order, partial(self._deliver, guest, names, files, folder, tell), tell)
+        move = (names, order.body.get("inputs", ()), order.iteration)
+        await self._patiently(order, partial(self._deliver, guest, files, folder, tell, move), tell)
 
     async def undo(self, ref: AttemptRef) -> None:
         """Take back the outputs of an attempt that ends without success while they move."""
@@ -136,8 +137,8 @@ class Guests:
                 tell(f"waits for site {site.name} (see the worker's log): {error}")
             await pauses.rest()
 
-    async def _bring(self, guest: Guest, names: Sequence[str], folder: Path, tell: Tell) -> None:
-        files = await self._aside(_offered, await self._sites[guest.site].step("begin", guest, names), names)
+    async def _bring(self, guest: Guest, names: Sequence[str], folder: Path, tell: Tell, iteration: int) -> None:
+        files = await self._aside(_offered, await self._sites[guest.site].step("begin", guest, names, iteration), names)
         by_digest = {file.sha256: file for file in files if file.kind == "file"}
         rounds = 0
         while missing := [by_digest[one] for one in await self._aside(self._cache.fill, folder, files)]:
@@ -162,14 +163,14 @@ class Guests:
             await self._aside(self._cache.finish, folder, file.sha256)
 
     async def _deliver(
-        self, guest: Guest, names: Sequence[str], files: Sequence[JobFile], folder: Path, tell: Tell
+        self, guest: Guest, files: Sequence[JobFile], folder: Path, tell: Tell, move: Sequence[object]
     ) -> None:
         site, rounds = self._sites[guest.site], 0
         while missing := _expected(await site.step("expect", guest, files), files):
             travel = Travel(f"its outputs travel to site {site.name}", missing, tell)
             await _each(missing, partial(self._send, guest, folder, travel, missing), rounds := rounds + 1)
         self._moving.add(guest.ref)
-        await site.step("move", guest, names)
+        await site.step("move", guest, *move)
         self._moving.discard(guest.ref)
 
     async def _send(

@@ -19,7 +19,7 @@ from warrener.rules.credit import LONG, bundle_size
 from warrener.rules.ordering import TOP
 from warrener.store.tasks import TaskRow
 from warrener.values.json_text import compact
-from warrener.workflows.fields.policy import policy_of
+from warrener.workflows.fields.policy import is_said, policy_of
 from warrener_services.scheduler.acts.hosts.suspicion import is_apart
 from warrener_services.scheduler.acts.usage import last_progress
 from warrener_services.scheduler.book.book import Book
@@ -131,6 +131,8 @@ def _order_json(tick: Tick, row: TaskRow, before: str | None, *, claim: bool) ->
     own = f'"run":"{row.run}","n":{row.n},"attempt":{row.attempt}{token}{isolated}{within}{progress}'
     if row.first_attempt is not None:
         own += f',"first_attempt":{row.first_attempt}'
+    if row.kind == Kind.JOB and is_said(policy, "repeats"):
+        own += f',"iteration":{json.loads(row.section)["item"]["iteration"]}'
     if claim and row.kind == Kind.JOB and '"code":' in section:
         own += _code_at(tick, json.loads(section).get("code"))
     return f'{{{own},{same},"body":{section}}}'

@@ -141,3 +141,17 @@ def test_a_job_that_asks_to_be_continued_has_not_failed(rig: Rig) -> None:
     assert (rig.states(run), rig.task(run).tries) == ({"a": State.WAITING}, 0)
     rig.wait(seconds=2)
     assert rig.states(run) == {"a": State.ORDERED}
+
+
+def test_dispatch_of_a_job_names_its_iteration(rig: Rig) -> None:
+    worker = jobber("job-a")
+    rig.hire(worker)
+    begin(rig, {"step": {"job": {"argv": ["true"]}, "repeat": {"max": 2}, "retry": {"count": 1, "delay": 0}}})
+    seen = []
+    for code in (1, 0, 0):
+        rig.wait(seconds=2)
+        seen.append(rig.orders[-1].iteration)
+        grant = rig.grant(worker, rig.take_order("step"))
+        failure = {"outcome": Outcome.FAILED, "cause": Cause.EXIT} if code else {}
+        rig.deliver(worker.report(grant, **failure))
+    assert seen == [1, 1, 2]
