@@ -23,6 +23,7 @@ from waiting import until
 from warrener.ids import AttemptRef
 from warrener.target import FULL, CannotTell, Ended, Job, Lost, Postponed, Seen, Started
 from warrener.targets.batch import member
+from warrener.targets.batch.folders import BatchFolders
 from warrener.targets.batch.reach import Here
 from warrener.targets.batch.system import Answer, Batch, Question
 from warrener.targets.batch.systems.slurm import Slurm
@@ -104,7 +105,10 @@ async def test_what_waits_of_a_batch_that_is_over_is_cancelled_by_its_own_site_a
 ) -> None:
     for name, site in (("wr000000000001", "site"), ("wr000000000002", "another site")):
         gone = Batch(name, tmp_path / site / "batches" / name, 2, "true", ["--hold"])
-        await Here(slurm.env).ask(Slurm().submit(gone))
+        gone.folder.mkdir(parents=True)
+        folders = BatchFolders(Path(gone.folder.parent))
+        folders.note_submitted(name, (await Here(slurm.env).ask(Slurm().submit(gone))).id)
+        folders.remove(name)
 
     async def held() -> set[str]:
         rows = await Here(slurm.env).ask(Slurm().look())
@@ -137,6 +141,41 @@ async def test_a_batch_that_loses_its_folder_fails_no_attempt(
     (tmp_path / "run" / "go").touch()
     ends = [await end_of(target, one) for one in started]
     assert [end.exit_code for end in ends if isinstance(end, Ended)] == ([0, 0] if by_a_new_life else [0])
+
+
+async def test_other_jobs_cannot_forge_the_state_of_ours_or_get_cancelled(slurm, again, job, tmp_path) -> None:
+    target = again(options=["--hold"])
+    started = await start(target, job("true"))
+    (kept,) = target._folders.all()
+
+    def submit(*options: str) -> str:
+        return slurm.run("sbatch", "--parsable", "--hold", "--output=/dev/null", *options, "--wrap=true").strip()
+
+    victim = submit("--array=0")
+    for number in (victim, kept.id):
+        line = f"\n{number}_0|PENDING|PartitionTimeLimit||{kept.batch.name}"
+        submit(f"--chdir=/x{line}|/y", f"--job-name={line}")
+    namesake = submit("--array=0", f"--job-name={kept.batch.name}")
+    rows = await Here(slurm.env).ask(Slurm().look())
+    assert not [row for row in rows if row.phase == "never"]
+    await target.end(started, "cancelled")
+    await end_of(target, started)
+    await target.forget(started)
+    pending = slurm.run("squeue", "-h", "-t", "pending", "-o", "%F").split()
+    assert {victim, namesake} <= {*pending}
+    assert kept.id not in pending
+
+
+async def test_attempt_whose_owner_file_is_gone_still_counts_as_begun(again, job, tmp_path) -> None:
+    first = again()
+    started = await start(first, job(*shell(GOES)))
+    await until((tmp_path / "run" / "count").exists)
+    for name in ("owner", "runner"):
+        (first.folder_of(REF) / name).unlink()
+    later = again()
+    assert is_running((await later.look([started], 0))[REF])
+    (tmp_path / "run" / "go").touch()
+    assert (await end_of(later, started)).exit_code == 0
 
 
 async def test_a_second_copy_that_has_ended_ends_no_attempt(again, job, tmp_path) -> None:

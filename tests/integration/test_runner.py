@@ -25,8 +25,9 @@ def folder(tmp_path: Path) -> Path:
 def describe(folder: Path, argv: list[str]) -> Path:
     folder.mkdir()
     records = [*(f"argv={word}" for word in argv), "env=PATH=/usr/bin:/bin", "cwd=/", "keep_bytes=1000", "grace_s=1"]
-    (folder / "spec").write_bytes(b"".join(record.encode() + b"\0" for record in records))
+    (folder / "spec").write_bytes(b"".join(record.encode() + b"\0" for record in [*records, "mark=1"]))
     (folder / "lease").write_text("inf boot\n")
+    (folder / "unstarted").touch()
     return folder
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import hashlib
 import json
 import os
 import re
@@ -30,6 +31,7 @@ from warrener.targets.processes import NOBODY, Process, boot, end_leftovers, liv
 
 _OUTPUT = "output.json"
 _PROGRESS = "progress"
+_UNSTARTED = "unstarted"
 _PROGRESS_BYTES = 4096
 _FOLDER = re.compile(r"([0-9a-z]{16})-(\d{1,9})-(\d{1,9})")
 _SMALL_BYTES = 64 * 1024
@@ -82,6 +84,7 @@ def record_intent(
     try:
         with entered(new) as inside:
             replace_regular(inside, "lease", _lease(job.lease_until_s))  # it ends with this boot of the host
+            os.close(os.open(_UNSTARTED, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600, dir_fd=inside))
             replace_regular(inside, "spec", said, sync=sync)  # one file, as each sync takes long
             if sync:
                 os.fsync(inside)
@@ -137,6 +140,7 @@ def _spec(job: Job, output: Path, groups: Sequence[Path]) -> bytes:
         f"cwd={Path(job.folder).absolute()}",
         f"keep_bytes={job.keep_bytes}",
         f"grace_s={job.grace_s}",
+        f"mark={_process_mark(output)}",
     ]
     if job.timeout_s is not None:
         records.append(f"timeout_s={job.timeout_s}")
@@ -154,6 +158,11 @@ def _spec(job: Job, output: Path, groups: Sequence[Path]) -> bytes:
     if job.resources.disk_bytes is not None:
         records.append(f"file_bytes={job.resources.disk_bytes}")
     return as_records(records)
+
+
+def _process_mark(output: Path) -> int:
+    """Return the number that identifies the processes of the attempt with this output file."""
+    return int.from_bytes(hashlib.sha256(os.fsencode(output)).digest()[:7], "big")
 
 
 def as_records(records: Sequence[str]) -> bytes:
@@ -268,8 +277,13 @@ def _shows_life(folder: Path) -> bool:
 
 
 def has_runner(folder: Path) -> bool:
-    """Tell whether a runner has, or had, the attempt."""
-    return os.path.lexists(folder / "runner")
+    """Return whether a runner has, or may have had, the attempt. A missing `runner` file alone proves nothing."""
+    return os.path.lexists(folder / "runner") or _may_have_started(folder)
+
+
+def _may_have_started(folder: Path) -> bool:
+    # The directory is checked before and after, because it can appear or vanish as a whole at any moment.
+    return os.path.lexists(folder) and not os.path.lexists(folder / _UNSTARTED) and os.path.lexists(folder)
 
 
 # ── the end ──────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -320,6 +334,8 @@ def settle(folder: Path, process: Process) -> Ended | Lost:
     if ended is not None:
         return ended
     _end_leftovers(folder, process)
+    if process.pid == 0 and _may_have_started(folder):
+        return Lost("the record of its runner is missing or damaged, so its processes were killed")
     if process.pid == 0:
         return Lost("it was never started, and will not be")
     said = last_words(folder)
@@ -359,7 +375,8 @@ def last_sign(folder: Path) -> int:
 
 def _end_leftovers(folder: Path, process: Process) -> None:
     """End the processes that a dead runner has left of its command."""
-    end_leftovers(process, {b"WARRENER_OUTPUT=" + os.fsencode(output_of(folder))})
+    output = output_of(folder)
+    end_leftovers(process, {b"WARRENER_OUTPUT=" + os.fsencode(output)}, _process_mark(output))
 
 
 def _is_full(folder: Path) -> bool:

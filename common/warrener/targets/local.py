@@ -1,7 +1,8 @@
 """This host as a target: each job under a runner process of its own, which outlives the worker.
 
 An attempt is a folder (`warrener.targets.runner` lists its files). It appears whole, by a rename, before anything runs;
-the runner's record in it appears at most once. These two decide the state of an attempt:
+the runner's record in it appears at most once. These two decide the state of an attempt. A record that is missing
+although the file `unstarted` is gone counts as damaged:
 
     no folder                       never heard of it
     folder, no record               intent only: starting it is safe

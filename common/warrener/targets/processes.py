@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import resource
 import select
 import signal
 import time
@@ -13,6 +14,8 @@ from collections.abc import Set as AbstractSet
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple
+
+from warrener.targets.runner import RLIMIT_LOCKS
 
 
 class Process(NamedTuple):
@@ -100,14 +103,17 @@ def works_in(process: Process, folder: Path) -> bool:
         return False
 
 
-def end_leftovers(runner: Process, marks: AbstractSet[bytes]) -> None:
-    """Kill the leftovers of a dead runner: its session, and processes with one of the marks in their environment.
+def end_leftovers(runner: Process, marks: AbstractSet[bytes], limit_mark: int | None = None) -> None:
+    """Kill the processes that a dead runner has left, and wait up to 30 s until they are gone. Call it in a thread.
 
-    This waits until they are gone, for half a minute at most: call it in a thread.
+    Args:
+        runner: The runner. All processes of its session are killed.
+        marks: Environment entries, as `NAME=value`. Processes that have one of them are killed.
+        limit_mark: Processes with this soft RLIMIT_LOCKS are killed.
     """
     give_up = time.monotonic() + 30
     while time.monotonic() < give_up:
-        left = [pid for pid in _processes() if _belongs(pid, runner, marks)]
+        left = [pid for pid in _processes() if _belongs(pid, runner, marks, limit_mark)]
         if not left:
             return
         for pid in left:
@@ -116,13 +122,14 @@ def end_leftovers(runner: Process, marks: AbstractSet[bytes]) -> None:
         time.sleep(0.01)
 
 
-def _belongs(pid: int, runner: Process, marks: AbstractSet[bytes]) -> bool:
+def _belongs(pid: int, runner: Process, marks: AbstractSet[bytes], limit_mark: int | None) -> bool:
     try:
         fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
         if fields[0] in b"ZX":
             return False
-        environment = Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
-        return _in_session(int(fields[3]), runner) or not marks.isdisjoint(environment)
+        if resource.prlimit(pid, RLIMIT_LOCKS)[0] == limit_mark or _in_session(int(fields[3]), runner):
+            return True
+        return not marks.isdisjoint(Path(f"/proc/{pid}/environ").read_bytes().split(b"\0"))
     except (FileNotFoundError, ProcessLookupError, PermissionError):
         return False
 

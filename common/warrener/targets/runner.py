@@ -12,6 +12,7 @@ opened through no link, without waiting, and only if it is a file.
                 `note`, is for the worker
     lease       until when, on the boot-time clock (and the boot it was counted in)
     stop        why to end now; SIGTERM makes the runner look
+    unstarted   empty; the runner removes it. Only this file proves that the command has never started
     runner      pid, start time and boot of the one runner that this attempt has; appears with its content or not at all
     printed.N   the first half and the newest half of what the command prints (see `Record`)
     end.json    how it ended; after it, nothing of the command is left
@@ -21,7 +22,8 @@ Secrets come over standard input, as records `NAME=value`, and are never written
 How nothing is left behind. The runner is a child subreaper: whatever the command starts, however often it
 forks and whatever session it makes, stays below the runner, so "no child is left" means "nothing is left". If
 the runner itself is killed, the kernel kills the command (PR_SET_PDEATHSIG), and whoever waits for the
-attempt ends the rest.
+attempt ends the rest. It recognizes them by a mark that they inherit even with a new session and an empty
+environment: a number in the soft RLIMIT_LOCKS, a limit that Linux does not enforce.
 
 A job may have a command `before` the main one and one `after` it. They are parts of the attempt: its runner does them
 in turn, and a stop or the end of the lease ends all of them. Each part ends with all that it has started.
@@ -71,6 +73,7 @@ END_BYTES = 4096  # kept free for `end.json`, which a full disk must not keep fr
 SPEC_BYTES = 16 * 1024 * 1024  # the kernel takes less of arguments and environment
 PARTS = (("before", "before"), ("main", "argv"), ("after", "after"))  # each with the name of its command in the spec
 PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER = 1, 36
+RLIMIT_LOCKS = 10  # the module `resource` does not have it
 LIMITS = {"data_bytes": resource.RLIMIT_DATA, "file_bytes": resource.RLIMIT_FSIZE}
 WORDS = {
     2: "there is no such file",
@@ -262,6 +265,7 @@ class Runner:
             self._keeper = Keeper(os.fsdecode(spec["keeper"][0]), float(spec["orphan_after_s"][0]))
         self._news = spec["news"][0] if "news" in spec else None  # a file by which that worker hears of the end
         self._limits = [(kind, int(spec[name][0])) for name, kind in LIMITS.items() if name in spec]
+        self._mark = int(spec["mark"][0])
         self._wakeup = wakeup
         self._poll = select.poll()
         self._poll.register(wakeup, select.POLLIN)
@@ -358,6 +362,7 @@ class Runner:
                 signal.signal(number, signal.SIG_DFL)
             signal.pthread_sigmask(signal.SIG_SETMASK, ())
             _offer_to_the_oom_killer()
+            _set_mark(self._mark)
             os.dup2(out, 1)
             os.dup2(err, 2)
             step = b"group"
@@ -756,6 +761,10 @@ def show_life() -> None:
 
 def take_the_attempt() -> str:
     """Become the one runner of this attempt, and return the record that says so; empty if there is or was another."""
+    try:
+        os.lstat("unstarted")
+    except FileNotFoundError:
+        return ""
     pid = os.getpid()
     mine = f".runner.{os.urandom(8).hex()}"
     record = f"{pid} {started_at(pid)} {BOOT}\n"
@@ -768,6 +777,7 @@ def take_the_attempt() -> str:
     finally:
         os.close(file)
         os.unlink(mine)
+    forget("unstarted")
     return record
 
 
@@ -792,6 +802,14 @@ def _offer_to_the_oom_killer() -> None:
         os.close(file)
     except OSError:
         pass
+
+
+def _set_mark(mark: int) -> None:
+    """Mark this process and its descendants as belonging to the attempt."""
+    try:
+        resource.setrlimit(RLIMIT_LOCKS, (mark, resource.getrlimit(RLIMIT_LOCKS)[1]))
+    except (OSError, ValueError):
+        pass  # the host has a lower hard limit; the session and the environment still identify most processes
 
 
 def _records(raw: bytes) -> list[bytes]:

@@ -6,7 +6,20 @@ import asyncio
 
 import pytest
 
-from attempts import REF, carrying, command_of, end_of, is_lost, mean_to_start, output_file, printed, shell, soon, start
+from attempts import (
+    REF,
+    carrying,
+    command_of,
+    end_of,
+    is_lost,
+    mean_to_start,
+    output_file,
+    printed,
+    shell,
+    soon,
+    start,
+    text_of,
+)
 from waiting import until
 from warrener.ids import AttemptRef
 from warrener.target import Lost
@@ -90,10 +103,23 @@ class TestDamagedFiles:
         first, second = await later.found()
         assert (first.ref, second.ref, second.note) == (REF, other, "note")
         assert not await is_lost(later, second)
-        assert await is_lost(later, first) == (name == "runner" and content is not None)
+        assert await is_lost(later, first) == (name == "runner")
         for one in (first, second):
             await target.end(one, "cancelled")
             await end_of(target, one)
+
+    @pytest.mark.parametrize("names", [["runner"], ["runner", "printed.0", "spec", "lease"]])
+    async def test_missing_files_do_not_start_the_attempt_again(self, target, job, tmp_path, names):
+        work = job(*shell("echo ran >> count; exec sleep 60"))
+        started = await start(target, work)
+        await until(lambda: text_of(tmp_path / "count"))
+        for name in names:
+            (target.folder_of(REF) / name).unlink()
+        later = LocalTarget(tmp_path / "attempts")
+        await start(later, work)
+        assert await is_lost(later, started) or (target.folder_of(REF) / "end.json").exists()
+        assert carrying(str(output_file(target, started))) == []
+        assert text_of(tmp_path / "count") == "ran\n"
 
     @pytest.mark.parametrize("rubbish", [b"\xee\0", b"argv=fals"], ids=["no text", "another command"])
     async def test_of_a_job_that_has_not_begun_are_written_anew(self, target, job, monkeypatch, rubbish):

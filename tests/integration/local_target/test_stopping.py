@@ -18,6 +18,7 @@ class TestStops:
         await end_of(target, started)
         for name in ("runner", "end.json"):
             (target.folder_of(started.ref) / name).unlink()
+        (target.folder_of(started.ref) / "unstarted").touch()
         target = LocalTarget(tmp_path / "attempts")
         await target.end(started, "cancelled")
         assert (await end_of(target, await start(target, job("true")))).stopped == "cancelled"
@@ -134,6 +135,12 @@ class TestNothingIsLeft:
         ended = await end_of(target, started)
         assert "the runner died" in ended.why
         assert carrying(str(output_file(target, started))) == []
+
+    async def test_of_a_process_with_a_new_session_and_an_empty_environment(self, target, job, tmp_path):
+        escapes = "setsid env -i /bin/sh -c 'echo $$ > pid; exec /bin/sleep 300' &"
+        started = await start(target, job(*shell(f"{escapes} until [ -s pid ]; do sleep 0.01; done; kill -9 $PPID")))
+        assert isinstance(await end_of(target, started), Lost)
+        assert not alive(int(text_of(tmp_path / "pid")))
 
     async def test_of_a_job_that_is_lost(self, target, job, tmp_path):
         started = await start(target, job(*shell("setsid sleep 300 & touch there; wait")))

@@ -21,7 +21,7 @@ from warrener.targets.batch.folders import Attempt, BatchFolders, KeptBatch
 from warrener.targets.batch.queue import BatchQueue
 from warrener.targets.batch.signs import keep_verdict, read_signs
 from warrener.targets.batch.submitting import AS_USUAL, Present, Submitter
-from warrener.targets.batch.system import Answer, Batch, Doubt, Question, Wait
+from warrener.targets.batch.system import Answer, Batch, BatchMember, Doubt, Question, Wait
 from warrener.targets.batch.systems.slurm import Slurm
 
 HEADER = "JOBID|STATE|REASON|NODELIST|NAME\n"
@@ -209,6 +209,8 @@ async def test_a_whole_array_is_cancelled_by_one_request_and_before_parts_of_oth
         await queue.cancel([row for row in ours if row.batch_id == "8" or row.member.place in (0, 1, 2, 5)])
 
     queue = BatchQueue(Slurm(), reach, AS_USUAL, heard)
+    for array in (7, 8):
+        queue.add_id(f"wr{array:012}", str(array))
     queue.ask_if_due()
     await asyncio.sleep(1)
     assert [argv for _, argv in reach.asked[1:]] == [("scancel", "8"), ("scancel", "7_[0-2,5]")]
@@ -226,11 +228,22 @@ async def test_a_flood_of_cancels_costs_a_question_now_and_then_and_one_after_it
     assert [at_s - begun_s for at_s in reach.times("squeue")] == pytest.approx([0, 10.5, 16], abs=0.6)
 
 
-def test_only_a_batch_of_this_folder_counts_as_removed_and_none_while_the_folder_is_away(tmp_path: Path) -> None:
+@virtual
+async def test_rows_with_our_name_but_a_foreign_id_are_neither_believed_nor_cancelled() -> None:
+    name = "wr000000000001"
+    rows = f"9_0|PENDING|PartitionTimeLimit||{name} \n7_0|PENDING|Priority||{name} "
+    reach = Scripted(lambda command, _: Answer(0, "" if command == "scancel" else HEADER + rows))
+    queue = BatchQueue(Slurm(), reach, AS_USUAL, lambda _: queue.cancel_batch(name))
+    queue.add_id(name, "7")
+    queue.ask_if_due()
+    await asyncio.sleep(1)
+    assert [argv for _, argv in reach.asked[1:]] == [("scancel", "7")]
+    assert [row.id for row in (*queue.rows(BatchMember(name, 0)), *await queue.past([name]))] == ["7_0", "7_0"]
+
+
+def test_batch_counts_as_removed_only_while_the_parent_directory_is_readable(tmp_path: Path) -> None:
     here = tmp_path / "batches"
-    kept, gone, other, untold = (f"wr{number:012}" for number in range(4))
-    waiting = {kept: f"{here}/{kept}", gone: f"{here}/{gone}", other: f"/another/site/{other}", untold: ""}
-    waiting["/home/ada/plots"] = "/home/ada/plots"  # an array of a person, which is named after its folder
+    waiting = kept, gone = "wr000000000001", "wr000000000002"
     assert not BatchFolders(here).removed(waiting)
     (here / kept).mkdir(parents=True)
     assert BatchFolders(here).removed(waiting) == {gone}

@@ -290,7 +290,8 @@ async def _look_for_the_rest(campaign: _Campaign) -> None:
             return [rows.why]
         waiting = [row for row in rows if row.phase in ("waiting", "held")]
         for site in campaign.sites:
-            if any(Path(row.folder).is_relative_to(site.folder) for row in waiting):
+            submitted = dict(BatchFolders(site.folder / "batches").recent_ids())
+            if any(row.member.batch in submitted for row in waiting):
                 await _next_job(site)
         return [row.id for row in waiting] + await asyncio.to_thread(_processes, sites)
 

@@ -3,6 +3,7 @@
     <batch>/batch.json    its members in their order, and all that is needed to submit it again
     <batch>/submitted     the number that the batch system has given it; missing while that is in doubt
     <batch>/log           what members say that could not run
+    job-ids               the names and numbers of recent batches: a restarted controller may queue finished jobs again
     bin/                  the programs of the nodes, each under the digest of its text: none is ever changed
 
 A batch appears whole, by a rename, before it is submitted.
@@ -18,7 +19,7 @@ import secrets
 import shlex
 import shutil
 import sys
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
@@ -26,7 +27,7 @@ from typing import Any
 
 import structlog
 
-from warrener.files.regular import entered, read_regular, replace_regular
+from warrener.files.regular import append_regular, entered, open_regular, read_regular, replace_regular
 from warrener.files.removal import empty_aside, set_aside
 from warrener.targets import runner
 from warrener.targets.attempt_folder import bring_to_disk
@@ -37,9 +38,9 @@ from warrener.targets.batch.system import Batch
 log = structlog.get_logger(__name__)
 
 MOST_MEMBERS = 500
+MAX_REMEMBERED_IDS = 10_000
+_JOB_IDS = "job-ids"
 _NAME = re.compile(r"wr[0-9a-z]{12}")
-_NUMBER = re.compile(r"[0-9]{1,20}")
-"""The number of a batch, with which those of its jobs begin."""
 _ALPHABET = "0123456789abcdefghijklmnopqrstuvwxyz"
 _MOST_BYTES = 4 * 1024 * 1024
 _DAMAGED = (OSError, ValueError, KeyError, TypeError, RecursionError)
@@ -98,13 +99,10 @@ class BatchFolders:
                     with contextlib.suppress(*_DAMAGED):
                         yield self._read(name)
 
-    def removed(self, folders: Mapping[str, str]) -> Collection[str]:
-        """Of some batches with their folders, return those that were here and are gone; none if that is unknown."""
-        ours = {
-            name for name, folder in folders.items() if _NAME.fullmatch(name) and folder == str(self._folder / name)
-        }
+    def removed(self, names: Collection[str]) -> Collection[str]:
+        """Return those of the named batches whose directories are gone; none if that cannot be determined."""
         try:
-            return ours.difference(os.listdir(self._folder))  # noqa: PTH208 - names only
+            return set(names).difference(os.listdir(self._folder))  # noqa: PTH208 - names only
         except OSError:
             return ()
 
@@ -113,8 +111,8 @@ class BatchFolders:
         with contextlib.suppress(*_DAMAGED), entered(self._folder / name) as inside:
             for attempt, _ in _description(inside)["members"][:MOST_MEMBERS]:
                 owner = owner_of(Path(attempt))
-                if owner is not None and owner.member.batch == name and (number := _NUMBER.match(owner.id)):
-                    return number[0]
+                if owner is not None and owner.member.batch == name and owner.batch_id:
+                    return owner.batch_id
         return None
 
     def note_submitted(self, name: str, number: str) -> None:
@@ -122,8 +120,22 @@ class BatchFolders:
         try:
             with entered(self._folder / name) as inside:
                 replace_regular(inside, "submitted", number.encode(), sync=True)
+            with entered(self._folder) as top, os.fdopen(append_regular(_JOB_IDS, folder=top), "wb") as file:
+                file.write(f"{name} {number}\n".encode())
         except OSError as error:
             log.warning("the number of a batch cannot be kept", batch=name, error=str(error))
+
+    def recent_ids(self) -> Sequence[tuple[str, str]]:
+        """Return the names and ids of recently submitted batches, oldest first, and drop older ones from the file."""
+        lines: list[bytes] = []
+        with contextlib.suppress(OSError), entered(self._folder) as top:
+            with open_regular(_JOB_IDS, folder=top) as file:
+                skipped = file.seek(max(0, file.seek(0, os.SEEK_END) - _MOST_BYTES))
+                lines = file.read(_MOST_BYTES).splitlines(keepends=True)[-MAX_REMEMBERED_IDS:]
+            if skipped:
+                replace_regular(top, _JOB_IDS, b"".join(lines))
+        pairs = (line.decode(errors="replace").strip().partition(" ") for line in lines if line.endswith(b"\n"))
+        return [(name, number) for name, _, number in pairs]
 
     def remove(self, name: str) -> None:
         """Remove a batch, and what earlier removals have left: NFS keeps a file while a node has it open."""

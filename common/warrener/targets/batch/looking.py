@@ -247,6 +247,7 @@ class Looker:
     def _rows_of(self, signs: Signs, members: Collection[BatchMember]) -> Sequence[Row]:
         """Return the job that has an attempt, or all those that could still take it."""
         if signs.owner is not None:
+            self._queue.add_id(signs.owner.member.batch, signs.owner.batch_id)
             return [row for row in self._queue.rows(signs.owner.member) if row.id == signs.owner.id]
         return [row for member in members for row in self._queue.rows(member)]
 

@@ -1,14 +1,20 @@
-"""The jobs of this user at a batch system, as its last good answer has them."""
+"""The jobs of this user at a batch system, as its last good answer has them.
+
+Any job of the account can give itself the name of one of our batches. So a row is believed, and its job is cancelled,
+only if its id is one that we got when submitting, or from the `owner` file of an attempt.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from itertools import islice
 
 import structlog
 
 from warrener.target import CannotTell
+from warrener.targets.batch.folders import MAX_REMEMBERED_IDS
 from warrener.targets.batch.reach import Reach
 from warrener.targets.batch.submitting import BatchPatience
 from warrener.targets.batch.system import PENDING, BatchMember, BatchSystem, Row
@@ -27,6 +33,8 @@ class BatchQueue:
         self._system, self._reach, self._patience, self._heard = system, reach, patience, heard
         self._batches: Mapping[str, Mapping[int, Sequence[Row]]] = {}
         """The jobs of each member: more than one if its batch was submitted again."""
+        self._ids: dict[str, set[str]] = {}
+        """The ids that are known to be ours, by the name of their batch; the oldest first."""
         self.looked_s = float("-inf")
         """When the question began whose answer these rows are."""
         self.silence = ""
@@ -39,15 +47,29 @@ class BatchQueue:
         self._quiet_at_s = float("inf")
         self._asking: asyncio.Task[None] | None = None
 
+    def add_id(self, batch: str, batch_id: str) -> None:
+        """Record that the batch system has the batch with this name under this id."""
+        self._ids.setdefault(batch, set()).add(batch_id)
+
+    def prune_ids(self, is_open: Callable[[str], bool]) -> None:
+        """Drop the ids of the oldest finished batches, so that memory stays bounded."""
+        for batch in list(islice(self._ids, max(0, len(self._ids) - MAX_REMEMBERED_IDS))):
+            if not is_open(batch):
+                del self._ids[batch]
+
+    def _ours(self, batch: str, rows: Iterable[Row]) -> list[Row]:
+        ids = self._ids.get(batch, ())
+        return [row for row in rows if row.batch_id in ids]
+
     def rows(self, member: BatchMember) -> Sequence[Row]:
-        return self._batches.get(member.batch, {}).get(member.place, ())
+        return self._ours(member.batch, self._batches.get(member.batch, {}).get(member.place, ()))
 
     def rows_of_batch(self, batch: str) -> Iterable[Row]:
-        return (row for rows in self._batches.get(batch, {}).values() for row in rows)
+        return self._ours(batch, (row for rows in self._batches.get(batch, {}).values() for row in rows))
 
-    def waiting(self) -> Mapping[str, str]:
-        """Return the folders of the batches with members that have not begun, by their names."""
-        return {batch: row.folder for batch in self._batches for row in pending(self.rows_of_batch(batch))}
+    def waiting(self) -> Collection[str]:
+        """Return the names of our batches that have pending members."""
+        return [batch for batch in self._batches if pending(self.rows_of_batch(batch))]
 
     def ask_soon(self) -> None:
         self._ask_at_s = min(self._ask_at_s, asyncio.get_running_loop().time() + self._patience.ask_soon)
@@ -70,7 +92,7 @@ class BatchQueue:
             for row in () if isinstance(past, CannotTell) else past:
                 found.setdefault(row.member.batch, []).append(row)
             self._past.update(found)
-        return [row for batch in batches for row in self._past.get(batch, ())]
+        return [row for batch in batches for row in self._ours(batch, self._past.get(batch, ()))]
 
     async def cancel(self, rows: Collection[Row]) -> None:
         """Cancel jobs: whole batches first, and one request for all of a batch."""

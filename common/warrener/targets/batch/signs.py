@@ -8,6 +8,7 @@ import os
 import signal
 from collections.abc import Mapping
 from dataclasses import replace
+from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
 
@@ -28,6 +29,11 @@ class Owner(NamedTuple):
     member: BatchMember
     id: str
     node: str = ""
+
+    @property
+    def batch_id(self) -> str:
+        """The id of the job's batch, with which its own id begins; empty if the file is damaged."""
+        return "".join(takewhile(str.isdecimal, self.id))
 
 
 class Signs(NamedTuple):
@@ -126,13 +132,15 @@ def _read_verdict(folder: Path, report: Ended | None) -> Ended | Lost | None:
 
 def _read_owner(folder: Path) -> str:
     """Return what the file says that names the owner of an attempt; empty if there is none, or nobody."""
+    has_started = disk.has_runner(folder)  # read first: a job writes `owner` before it starts its runner
     try:
         with entered(folder) as inside:
-            return read_regular("owner", 1000, folder=inside).decode(errors="replace")
+            text = read_regular("owner", 1000, folder=inside).decode(errors="replace")
     except FileNotFoundError:
-        return ""
+        text = ""
     except OSError:
         return "damaged"
+    return text or ("damaged" if has_started else "")
 
 
 def _owner(text: str) -> Owner | None:

@@ -15,6 +15,7 @@ from warrener.targets import attempt_folder as disk
 from warrener.targets.batch.bad_nodes import BadNodes
 from warrener.targets.batch.folders import Attempt, BatchFolders, KeptBatch
 from warrener.targets.batch.news import news_of_end
+from warrener.targets.batch.queue import BatchQueue
 from warrener.targets.batch.signs import taken_by_nobody
 from warrener.targets.batch.submitting import Submitter
 from warrener.targets.batch.system import BatchMember, BatchSystem, Never, Wait
@@ -25,11 +26,11 @@ class BatchStarter:
     """Starts attempts, and knows in which batches they are. `attempts` is the folder of their folders."""
 
     def __init__(
-        self, attempts: Path, system: BatchSystem, submitter: Submitter, folders: BatchFolders, *, heeds_s: float,
-        keeper: KeeperFolder | None = None,
+        self, attempts: Path, system: BatchSystem, submitter: Submitter, folders: BatchFolders, *, queue: BatchQueue,
+        heeds_s: float, keeper: KeeperFolder | None = None,
     ) -> None:  # fmt: skip
         self._attempts, self._folders, self._heeds_s, self._keeper = attempts, folders, heeds_s, keeper
-        self._system, self._submitter = system, submitter
+        self._system, self._submitter, self._queue = system, submitter, queue
         self._bad_nodes = BadNodes()
         self._is_recalled = False
         self._members: dict[str, tuple[BatchMember, ...]] = {}
@@ -95,8 +96,11 @@ class BatchStarter:
         """Read which batches earlier lives have left, once."""
         if not self._is_recalled:
             left = await asyncio.to_thread(self._left)
+            recent = await asyncio.to_thread(self._folders.recent_ids)
             if not self._is_recalled:
                 self._is_recalled = True
+                for name, batch_id in recent:
+                    self._queue.add_id(name, batch_id)
                 for kept, attempts in left:
                     self._remember(kept, attempts)
                     if kept.id is None:
@@ -153,6 +157,8 @@ class BatchStarter:
         return left
 
     def _remember(self, kept: KeptBatch, attempts: Collection[str]) -> None:
+        if kept.id is not None:
+            self._queue.add_id(kept.batch.name, kept.id)
         self._attempts_of[kept.batch.name].update(attempts)
         for attempt in attempts:
             here = BatchMember(kept.batch.name, kept.members.index(attempt))

@@ -231,6 +231,6 @@ class Submitter:
                 continue
             known = [*present, *(() if isinstance(past, CannotTell) else past)]
             if ids := {row.batch_id for row in known if row.member.batch == name}:
-                return Taken(min(ids))
+                return Taken(min(ids, key=int))  # another job can only have copied the name from an earlier one
             good += 1
         return None

@@ -115,8 +115,6 @@ class Row(NamedTuple):
     node: str = ""
     ended_by: EndedBy = ""
     """The cause of its end, or of its failure to begin. The exit codes of a batch system are not to be trusted."""
-    folder: str = ""
-    """The folder of its batch, where it begins; a history does not tell it."""
 
 
 Rows = Sequence[Row] | CannotTell

@@ -64,8 +64,10 @@ class BatchTarget:
             reach, system.wants_fewer, looks_a_minute=patience.looks_a_minute, acts_a_second=patience.acts_a_second
         )
         submitter = Submitter(self._folders, system, reach, patience, lambda: self._looker.present)
-        self._starter = BatchStarter(self._attempts, system, submitter, self._folders, heeds_s=heeds_s, keeper=keeper)
         self._queue = BatchQueue(system, reach, patience, self._heard)
+        self._starter = BatchStarter(
+            self._attempts, system, submitter, self._folders, queue=self._queue, heeds_s=heeds_s, keeper=keeper
+        )
         self._looker = Looker(self._attempts, self._folders, system, self._queue, self._starter, patience=patience)
         self._starting: dict[AttemptRef, asyncio.Task[Started | Postponed]] = {}
 
@@ -144,13 +146,14 @@ class BatchTarget:
     async def _heard(self, now_s: float) -> None:
         await self._cancel_stopped(now_s)
         await self._cancel_removed()
+        self._queue.prune_ids(self._starter.is_open)
 
     async def _cancel_removed(self) -> None:
-        """Cancel what waits of batches that are over: a late submission, or jobs whose ends a controller forgot.
+        """Cancel what waits of batches that are over: jobs whose ends a controller forgot.
 
         Somebody else may have removed the folder, so a member that runs is left alone.
         """
-        waiting = {batch: folder for batch, folder in self._queue.waiting().items() if not self._starter.is_open(batch)}
+        waiting = [batch for batch in self._queue.waiting() if not self._starter.is_open(batch)]
         removed = await asyncio.to_thread(self._folders.removed, waiting) if waiting else ()
         if removed and not await self._starter.is_fenced():
             await self._queue.cancel([row for batch in removed for row in pending(self._queue.rows_of_batch(batch))])

@@ -94,8 +94,9 @@ class Slurm:
         return Question(("sbatch", "--parsable", *options), _submitted, given=script, within_s=_PATIENCE_S, costs="act")
 
     def look(self) -> Question[Rows]:
-        # The name and the folder come last: in those of other people's jobs may be anything.
-        argv = ("squeue", "-r", "-t", "all", "-u", str(self._uid), "-o", "%i|%T|%r|%N|%j|%Z")
+        # The name of another job can contain anything, even a line break. It is the only free text that is requested,
+        # and is cut to one character more than our own names have: too short to hold a forged line.
+        argv = ("squeue", "-r", "-t", "all", "-u", str(self._uid), "-o", "%i|%T|%r|%N|%15j")
         return Question(argv, _looked, costs="look")
 
     def history(self, batches: Collection[str]) -> Question[Rows]:
@@ -181,14 +182,13 @@ def _row(line: str, shared: Callable[[str], str]) -> Row | None:
     place = _PLACE.fullmatch(fields[0])
     if place is None or len(fields) < 5:  # noqa: PLR2004 - as asked for
         return None
-    _, said, reason, node, rest = fields
-    name, _, folder = rest.partition("|")
+    _, said, reason, node, name = fields
     word, _, by = said.partition(" by ")
     told = f"by user {by}" if by else ("" if reason == "None" else reason)
     ended_by: EndedBy = "its node" if GIVEN_UP.fullmatch(reason) else ENDED_BY.get(word, "")
     phase = _phase(word, reason)
-    name, batch_id, word, told, folder = map(shared, (name, place[1], word, told, folder))
-    return Row(BatchMember(name, int(place[2])), batch_id, fields[0], phase, word, told, node, ended_by, folder)
+    name, batch_id, word, told = map(shared, (name.rstrip(), place[1], word, told))
+    return Row(BatchMember(name, int(place[2])), batch_id, fields[0], phase, word, told, node, ended_by)
 
 
 def _phase(word: str, reason: str) -> Phase:
