@@ -12,14 +12,14 @@ from warrener.dispatch.conditions.answers import ending
 from warrener.dispatch.conditions.partitions import PROMISED
 from warrener.dispatch.datasets import Announcement, announce
 from warrener.dispatch.journal import Journal
-from warrener.dispatch.results import end_lead
+from warrener.dispatch.results import end_lead, release_lead
 from warrener.dispatch.subscriptions import keep_events
 from warrener.dispatch.topics import ANSWER, CACHE, WAIT_SORTS
 from warrener.dispatch.wait_rows import ChangedWaits
 from warrener.store.dispatch import About, InterestRow, Memo, WaitRow
 from warrener.values.json_text import compact
 
-_OF_TASKS = (About.STOP, About.LEFT, About.MADE)
+_OF_TASKS = (About.STOP, About.LEFT, About.MADE, About.RELEASED)
 
 
 class MemoReading:
@@ -64,6 +64,8 @@ class MemoReading:
                 self._stop(self._waits.now.get(f"{subject}/{ANSWER}"))
             case About.LEFT | About.MADE:
                 self._leave(subject, **(json.loads(memo.body) if memo.about == About.MADE else {}))
+            case About.RELEASED if wait := self._waits.now.get(f"{subject}/{CACHE}"):
+                self._waits.now[wait.name] = release_lead(journal, wait)
             case About.PROMISE:
                 self._promises[subject] = [
                     InterestRow(PROMISED + name, key, subject) for name, key in json.loads(memo.body)

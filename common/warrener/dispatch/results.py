@@ -11,6 +11,7 @@ from warrener.dispatch.topics import CACHE
 from warrener.errors import Cause
 from warrener.ids import TaskRef
 from warrener.store.dispatch import ResultRow, VersionRow, WaitRow
+from warrener.values.json_text import compact
 
 _KEPT_AT_LEAST = timedelta(hours=1)
 """Followers get the result that they have waited for, however short its `ttl` is."""
@@ -33,6 +34,17 @@ def end_lead(journal: Journal, wait: WaitRow, output: str | None = None, attempt
     else:
         due_at = journal.now + max(timedelta(seconds=asked["ttl"]), _KEPT_AT_LEAST)
         journal.rows.results.put(result._replace(output=output, attempt=attempt, at=journal.now, due_at=due_at))
+
+
+def release_lead(journal: Journal, wait: WaitRow) -> WaitRow:
+    """Let the next follower lead in place of a blocked leader; return the leader's wait, now counted as waiting."""
+    (asked,) = json.loads(wait.conditions)
+    result = journal.rows.results.one(asked["key"])
+    if result is not None and result.ticket == wait.ticket and result.output is None:
+        journal.rows.results.drop([result.key])
+        journal.news.add((CACHE, result.key))
+    journal.tallies[wait.project].update(executed=-1, waited=1)
+    return wait._replace(progress=compact([{"counted": "waited"}]))
 
 
 def made_from(journal: Journal, version: VersionRow) -> Sequence[ResultRow]:

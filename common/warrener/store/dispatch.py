@@ -34,6 +34,7 @@ class About(StrEnum):
     STOP = "stop"  # a task is cancelled, and its framework has to end its job
     LEFT = "left"  # a task has ended, or begins anew
     MADE = "made"  # a task has computed the result that others wait for
+    RELEASED = "released"  # a task has given up the lead of its cache key
     PROMISE = "promise"  # a task will produce data sets
     PRODUCED = "produced"  # a task has done so
     RUNS = "runs"  # runs have begun, ended or taken a limit, or fires were decided
@@ -49,6 +50,7 @@ class WakeReason(StrEnum):
     MET = "met"
     LEAD = "lead"
     HIT = "hit"
+    HAND_OVER = "hand_over"  # not an end: a follower asks the leader of a cache key to release it
     FAILED = "failed"
     TIMEOUT = "timeout"
     TEMPLATE = "template"

@@ -41,6 +41,7 @@ _NEVER = {
     "a triggered run has no announcement": """runs WHERE workflow IN ('each', 'batch', 'latest', 'calm')
         AND id NOT IN (SELECT run FROM uptakes WHERE run NOT NULL)""",
 }
+_QUESTIONS = "SELECT ticket, coalesce(progress ->> '$[0].counted', conditions ->> '$[0].counted') FROM waits"
 _ENDS = """SELECT id, NULL, state FROM runs WHERE finished_at NOT NULL
     UNION ALL SELECT run, n, state FROM tasks WHERE finished_at NOT NULL"""
 _PRODUCERS = """SELECT run, t.name, t.state = 'succeeded',
@@ -64,7 +65,7 @@ class DataChecks:
         for what, rows in _MET.items():
             for (name,) in self._all(f"{asleep} AND EXISTS (SELECT 1 FROM {rows})", soon):
                 self._loop.violate(f"the wait {name} sleeps, and its {what} has come")
-        self._questions.update(self._all("SELECT ticket, progress ->> '$[0].counted' FROM waits"))
+        self._questions.update(self._all(_QUESTIONS))
         before, self._ended = self._ended, {*self._all(_ENDS)}
         self._ends.update(self._ended - before)
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from itertools import groupby
 from typing import Any
 
 import pytest
 
 from mill import Mill
-from rig import call, jobber
+from rig import call, job, jobber
+from warrener.ids import RunId
+from warrener.store.limits import LimitRow
 
 
 def ask(mill: Mill, n: int = 0, **more: Any) -> str:
@@ -43,6 +46,86 @@ def test_a_leader_that_gives_no_result_hands_over(mill: Mill, how: str) -> None:
     assert len(mill.flying()) == 1
     mill.end(output=2)
     assert ([mill.task(run).output for run in followers], counts(mill)) == (["2", "2"], (0, 1, 2))
+
+
+def blocked_leader(mill: Mill, obstacle: str) -> RunId:
+    """Start a run whose task `a` leads the key of `ask`, and is then held back."""
+    cached = call(cache=True, args={"n": 0})
+    if obstacle == "limit":
+        mill.do(lambda tx: tx.limits.set(LimitRow("tape", 1, "anna", "", mill.now)))
+        mill.crash()
+        return mill.begin({"a": {**cached, "limits": "tape"}, "holder": call(limits="tape")})
+    if obstacle == "worker":
+        return mill.begin({"a": {**cached, "requires": "gpu == 'large'"}})
+    if obstacle == "retry":
+        return mill.begin({"a": {**cached, "retry": {"count": 1, "delay": "1m"}}})
+    if obstacle == "pause":
+        return mill.begin({"a": cached})
+    top = {"groups": {"g": {"max": 1}}} if obstacle == "group" else {"max_parallel": 1}
+    return mill.begin({"a": {**cached, "group": "g"}, "holder": call(group="g")}, top=top)
+
+
+@pytest.mark.parametrize("obstacle", ["max_parallel", "group", "limit", "worker", "retry", "pause"])
+def test_a_follower_takes_over_from_a_leader_that_cannot_work(mill: Mill, obstacle: str) -> None:
+    leader, follower = blocked_leader(mill, obstacle), ask(mill)
+    assert mill.task(follower).state == "deferred"
+    if obstacle == "pause":
+        mill.wish(leader, "pause")
+    if obstacle in ("retry", "pause"):  # the follower has already seen it work
+        mill.end(leader, cause="error" if obstacle == "retry" else "lost")
+    mill.later(seconds=6)
+    assert [one.run for one in mill.flying() if one.task_name == "a"] == [follower]
+    mill.end(follower, output=7)
+    if obstacle == "retry":
+        mill.later(minutes=2)
+    assert (mill.task(leader).output, counts(mill)) == ("7", (0, 1, 1))
+
+
+def test_a_sub_workflow_takes_over_from_a_leader_that_waits_for_it(mill: Mill) -> None:
+    inner = {"tasks": {"fetch": call(), "index": call(needs=["fetch"], cache=True)}}
+    tasks = {"index": call(cache=True), "part": {"workflow": "inner"}}
+    run = mill.begin(tasks, top={"max_parallel": 1, "workflows": {"inner": inner}})
+    for _ in range(3):
+        mill.end()
+        mill.later(seconds=6)
+    assert (mill.run(run).state, counts(mill)) == ("succeeded", (0, 1, 1))
+
+
+def test_a_follower_that_holds_the_limit_of_its_leader_takes_over(mill: Mill) -> None:
+    mill.do(lambda tx: tx.limits.set(LimitRow("tape", 1, "anna", "", mill.now)))
+    mill.crash()
+    runs = [ask(mill, limits={"name": "tape", "keep": "task"}, retry={"count": 1, "delay": "8s"}) for _ in range(2)]
+    mill.end(cause="error")
+    for _ in range(6):
+        mill.later(seconds=6)
+        mill.end()
+    assert [mill.run(run).state for run in runs] == ["succeeded"] * 2
+
+
+@pytest.mark.parametrize("has_worker", [True, False])
+def test_a_leader_keeps_the_key_if_its_follower_would_wait_as_well(mill: Mill, has_worker: bool) -> None:
+    if has_worker:
+        mill.hire(jobber("j"))
+        mill.begin({f"busy{n}": job(priority=9) for n in range(4)})
+    leader = mill.begin({"a": job(cache=True)})
+    follower = mill.begin({"a": job(cache=True)}, owner="other" if has_worker else "me")
+    for _ in range(2):
+        mill.later(seconds=6)
+        assert (mill.task(leader).state, mill.task(follower).state) == ("ready", "deferred")
+
+
+def test_blocked_tasks_take_turns_at_growing_intervals_and_keep_their_age(mill: Mill) -> None:
+    began, runs = mill.now, [mill.begin({"a": job(cache=True)}, owner=owner) for owner in ("me", "other")]
+    leaders = []
+    for _ in range(12):
+        mill.later(seconds=5)
+        (leader,) = (row for row in map(mill.task, runs) if row.state == "ready")
+        leaders.append(leader.run)
+        assert leader.ready_at == began
+    assert [len([*same]) for _, same in groupby(leaders)] == [2, 2, 4, 4]
+    mill.hire(jobber("j"))
+    mill.end()
+    assert [mill.run(run).state for run in runs] == ["succeeded"] * 2
 
 
 def test_a_lost_attempt_keeps_the_lead_and_is_counted_apart(mill: Mill) -> None:

@@ -3,21 +3,24 @@
 from __future__ import annotations
 
 import json
+from datetime import datetime
 from typing import Any
 
-from warrener.dispatch.topics import ANSWER, AWAITS, CACHE
+from warrener.dispatch.topics import ANSWER, AWAITS, CACHE, task_name
 from warrener.errors import Cause
 from warrener.ids import TaskRef
 from warrener.kinds import MAX_OUTPUT_BYTES
 from warrener.states import Move, State
-from warrener.store.dispatch import WakeReason, Wakeup
+from warrener.store.dispatch import About, WakeReason, Wakeup
 from warrener.store.tasks import TaskRow
 from warrener.values.json_text import Json, in_letters
+from warrener_services.scheduler.book.lines import ROOM, blocked_on
 from warrener_services.scheduler.tick.tick import Tick
 
 from .dispatch.products import succeed
 from .dispatch.waiting import as_approved, note_passed, packed_of
 from .flow.damaged import fail_damaged
+from .flow.reforming import keep_ages
 from .flow.successors import stand_in_line
 from .reports import fail
 
@@ -43,7 +46,10 @@ def heed_wakeups(tick: Tick) -> None:
             is_postponed = True
             continue
         tick.changes.woken.append(one.id)
-        if row is not None and row.state is State.DEFERRED and not fail_damaged(tick, row):
+        if row is not None and one.reason == WakeReason.HAND_OVER:
+            with tick.cpu.step(row):
+                _hand_over(tick, row, one.ticket)
+        elif row is not None and row.state is State.DEFERRED and not fail_damaged(tick, row):
             with tick.cpu.step(row):
                 _wake(tick, row, one)
     tick.doing = None
@@ -64,7 +70,10 @@ def _wake(tick: Tick, row: TaskRow, wakeup: Wakeup) -> None:
         errand = {"fetch": packed["passed"]["outputs"], **value[0]["made_by"]}
         _go_on(tick, row, packed, errand=errand, hit={**value[0], "says": wakeup.says})
     elif reason is WakeReason.LEAD:
-        _go_on(tick, row, packed, leads=True)
+        _go_on(tick, row, packed, leads=wakeup.ticket)
+        if value[0]["has_followed"]:  # otherwise each handover would send the work to the end of the queue
+            asked_at = datetime.fromisoformat(packed["passed"]["asked_at"])
+            keep_ages(tick, [(row, asked_at, asked_at)])
     elif reason is WakeReason.MET:
         waited = {**packed.get("waited", {}), "met": True}
         _go_on(tick, row, {**packed, "awaited": value, "waited": waited}, met=True)
@@ -80,6 +89,30 @@ def _go_on(tick: Tick, row: TaskRow, packed: dict[str, Any], **passed: Json) -> 
     has_asked = row.cause == CACHE or ("repeat" in packed and packed["item"]["iteration"] > 1)
     tick.move(row, Move.UNDEFER, cause=as_approved(row) if has_asked else None, message=None)
     stand_in_line(tick, row)
+
+
+def _hand_over(tick: Tick, row: TaskRow, ticket: str) -> None:
+    """Release the cache key of a leader that cannot work. The task then asks the cache again, as a follower."""
+    if not _cannot_work(tick, row) or fail_damaged(tick, row):
+        return
+    packed = packed_of(row)
+    if packed["passed"].get("leads") != ticket:
+        return
+    note_passed(tick, row, packed, leads=None, released=ticket, handovers=packed["passed"].get("handovers", 0) + 1)
+    tick.memo(About.RELEASED, task_name(row.ref))
+    if row.state is State.READY:
+        tick.move(row, Move.HOLD, due_at=None)
+    if row.due_at is None:  # after a failed attempt it first waits for its retry delay
+        stand_in_line(tick, row)
+
+
+def _cannot_work(tick: Tick, row: TaskRow) -> bool:
+    """Return whether a task is held back by anything other than busy workers."""
+    if row.state is not State.READY:
+        return row.state is State.WAITING and not row.unmet and (row.due_at is None or row.due_at > tick.now)
+    line = tick.book.lines.get(row.line)
+    is_blocked = line is not None and blocked_on(line) not in ("", ROOM)
+    return is_blocked or not tick.book.fleet.of_lane(row.lane, tick.now)
 
 
 def _answer(tick: Tick, row: TaskRow, wakeup: Wakeup) -> None:

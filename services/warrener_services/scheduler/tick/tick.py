@@ -134,6 +134,10 @@ class Tick:
     def made(self) -> Iterable[TaskRow]:
         return self._new_tasks.values()
 
+    @property
+    def changed(self) -> Iterable[TaskChange]:
+        return self._changed.values()
+
     def note(self, row: TaskRow) -> None:
         """Remember the store's values of a task before its first change in this tick."""
         if row.ref not in self._new_tasks and row.ref not in self._changed:

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
 from warrener.dispatch.conditions.windows import time_key
 from warrener.dispatch.subscriptions import MOST_SUBSCRIPTIONS, filter_of
-from warrener.dispatch.topics import topic
+from warrener.dispatch.topics import CACHE, topic
 from warrener.ids import RunId
 from warrener.messages.hints import Wake
+from warrener.states import IN_FLIGHT, State
 from warrener.store.dispatch import ANY, DISPATCH_SHARD, About
 from warrener.values.json_text import compact
 from warrener.values.zones import SECOND
@@ -18,6 +19,7 @@ from warrener_services.scheduler.tick.outgoing import whose
 from warrener_services.scheduler.tick.tick import Tick
 
 from .products import promise
+from .waiting import packed_of
 
 _MOST_CIRCUITS = 10_000
 _PATIENT = (About.RUNS, About.EVENTS)
@@ -54,6 +56,8 @@ def tell_dispatcher(tick: Tick) -> bool:
         tick.memo(About.RUNS, "", compact(sorted(news)))
     if ended := [one.deployed for one in tick.changes.backfills if one.finished_at]:
         tick.memo(About.RUNS, "", compact([(topic("runs", one.project, one.workflow), ANY) for one in ended]))
+    if keys := {*_keys_of_stopped_leaders(tick)}:
+        tick.memo(About.RUNS, "", compact([(CACHE, key) for key in sorted(keys)]))
     if tick.out.happened:
         _keep_events(tick, tick.out.happened)
     is_urgent = any(memo.about not in _PATIENT for memo in tick.changes.memos)
@@ -61,6 +65,16 @@ def tell_dispatcher(tick: Tick) -> bool:
         tick.out.hint("wake", Wake(shards=[DISPATCH_SHARD], dispatch=True))
     is_called, tick.book.dispatch.is_called = tick.book.dispatch.is_called, False
     return is_urgent or is_called
+
+
+def _keys_of_stopped_leaders(tick: Tick) -> Iterator[str]:
+    """Yield the cache keys whose leaders were held back or lost their attempt, so that followers can take over."""
+    for change in tick.changed:
+        row = change.row
+        if row.templated and (row.state is State.WAITING or (row.state is State.READY and change.was in IN_FLIGHT)):
+            with suppress(ValueError, KeyError, TypeError):  # a damaged row is dealt with when it is used
+                if '"leads"' in row.section and "leads" in (passed := packed_of(row)["passed"]):
+                    yield passed["key"]
 
 
 def _keep_events(tick: Tick, events: Sequence[tuple[str, RunId, str, str]]) -> None:

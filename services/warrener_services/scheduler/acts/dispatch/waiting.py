@@ -1,9 +1,12 @@
 """Tasks that are deferred until the dispatcher wakes them. Their cause is the sort of their wait.
 
 The packed section of such a task keeps in `passed` how far it has come: the `ticket` of its wait, whether its
-conditions were `met`, the digest of its `inputs`, its `key` and whether it `leads`, its next `errand`, and the
-`tokens` of its tries. `waited` outlasts a change of the task: a digest of the conditions that it has `asked` for,
-`since` when, and whether they were `met`.
+conditions were `met`, the digest of its `inputs`, its `key`, when it first asked the cache
+(`asked_at`), the ticket with which it `leads` or which it has `released`, its number of `handovers`, its next
+`errand`, and the `tokens` of its tries.
+
+`waited` outlasts a change of the task: a digest of the conditions that it has `asked` for, `since` when,
+and whether they were `met`.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from typing import Any
 from warrener.dispatch.topics import AWAITS, CACHE, short_digest, task_name
 from warrener.errors import Cause, TaskFailed
 from warrener.ids import RunId, TaskRef, new_token
+from warrener.rules.limits import ATTEMPT, uses_of
 from warrener.states import Move, State
 from warrener.store.dispatch import About
 from warrener.store.runs import RunRow
@@ -82,9 +86,17 @@ def runs_around(tick: Tick, run: RunId) -> list[RunRow]:
     return found
 
 
-def begin_wait(tick: Tick, row: TaskRow, packed: dict[str, Any], sort: str, conditions: Sequence[Json]) -> None:
-    """Defer a task, and have the dispatcher look at its conditions."""
-    ticket, own = new_token(tick.terms.rng), policy_of(row.policy).own
+def begin_wait(
+    tick: Tick,
+    row: TaskRow,
+    packed: dict[str, Any],
+    sort: str,
+    conditions: Sequence[Json],
+    *,
+    ticket: str | None = None,
+) -> None:
+    """Defer a task, and have the dispatcher look at its conditions. A `ticket` resumes an earlier wait."""
+    ticket, own = ticket or new_token(tick.terms.rng), policy_of(row.policy).own
     priority, deadline_at, path_s = own or (row.priority, row.deadline_at, -row.minus_path_s)
     fields = {
         "run": row.run, "n": row.n, "root": runs_around(tick, row.run)[-1].id, "project": row.project, "ticket": ticket,
@@ -148,10 +160,24 @@ def may_work(tick: Tick, row: TaskRow) -> bool:
         tick.move(row, Move.FAIL, cause=Cause.TEMPLATE, message=str(error))
         return False
     gone = {"gone": passed["hit"]["ticket"], "counted": passed["hit"]["counted"]} if "hit" in passed else {}
-    note_passed(tick, row, packed, hit=None, key=key, outputs=body.get("outputs"))
+    asked_at = passed.get("asked_at", tick.now.isoformat())
+    note_passed(tick, row, packed, hit=None, released=None, key=key, outputs=body.get("outputs"), asked_at=asked_at)
     asked = {"sort": CACHE, "key": key, "ttl": cache["ttl"], "workflow": row.workflow, "task": row.name, **gone}
-    begin_wait(tick, row, packed, CACHE, [asked])
+    asked["queue"] = _queue_of(tick, row, body)
+    if "released" in passed:
+        asked |= {"counted": "waited", "handovers": passed["handovers"]}
+    begin_wait(tick, row, packed, CACHE, [asked], ticket=passed.get("released"))
     return False
+
+
+def _queue_of(tick: Tick, row: TaskRow, body: Mapping[str, Json]) -> str:
+    """Return a digest of what can block a ready task. Of two tasks with the same digest, both can start or neither."""
+    if any(use.keep != ATTEMPT for use in uses_of(row.limits)):
+        return task_name(row.ref)  # it may already hold the limit that others wait for
+    run, policy = runs_around(tick, row.run)[0], policy_of(row.policy)
+    placement = policy.model_dump_json(include={"task_class", "requires", "spread", "together"})
+    wanted = [row.lane, row.limits, row.site, row.weight, body.get("resources"), body.get("options"), placement]
+    return short_digest(compact([*wanted, row.workflow, run.owner, run.site]))
 
 
 def _work_of(tick: Tick, row: TaskRow, packed: Mapping[str, Any]) -> tuple[dict[str, Json], str]:
