@@ -14,7 +14,7 @@ def edge(on: str | None, state: State, chosen: str | None, *, has_begun: bool = 
     if on == "over":
         return "neutral"
     only = {
-        "well": ("succeeded",), "failed": ("failed", "expired"), "skipped": ("skipped",),
+        "failed": ("failed", "expired"), "skipped": ("skipped",),
         "began": ("succeeded", "failed", "cancelled") if has_begun else (),
     }  # fmt: skip
     if on in only:

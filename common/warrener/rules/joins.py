@@ -52,9 +52,8 @@ SUCCEEDED, CASE = "succeeded", "case"
 """The condition of an edge that says nothing, and the beginning of one for cases: `case:many,none`."""
 EACH = "each"
 """The condition of an edge between maps whose items follow one another."""
-BEGAN, WELL, OVER = "began", "well", "over"
-"""The conditions that no person writes. `BEGAN`: a clean-up follows its task if that began. `WELL`: an item
-that follows another item runs if that one succeeded, and is skipped otherwise. `OVER`: a task only waits."""
+BEGAN, OVER = "began", "over"
+"""The conditions that no person writes. `BEGAN`: a clean-up follows its task if that began. `OVER`: it only waits."""
 
 EDGES: Mapping[str, Mapping[State, Verdict]] = {
     SUCCEEDED: {
@@ -85,10 +84,6 @@ EDGES: Mapping[str, Mapping[State, Verdict]] = {
     BEGAN: {
         S.SUCCEEDED: V.KEPT, S.FAILED: V.KEPT, S.CANCELLED: V.KEPT,  # if it had begun
         S.EXPIRED: V.VOID, S.SKIPPED: V.VOID, S.UPSTREAM_FAILED: V.VOID,
-    },
-    WELL: {
-        S.SUCCEEDED: V.KEPT,
-        S.FAILED: V.VOID, S.EXPIRED: V.VOID, S.SKIPPED: V.VOID, S.CANCELLED: V.VOID, S.UPSTREAM_FAILED: V.VOID,
     },
     OVER: {
         S.SUCCEEDED: V.NEUTRAL, S.FAILED: V.NEUTRAL, S.EXPIRED: V.NEUTRAL, S.SKIPPED: V.NEUTRAL,

@@ -13,7 +13,7 @@ from warrener.client.views.interventions import InterventionView
 from warrener.client.views.runs import RunDetail
 from warrener.client.views.tasks import GroupView, ItemsView, NeedView, TaskDetail, TaskView
 from warrener.rules.alerts import clean
-from warrener.rules.joins import EACH, OVER, SUCCEEDED, WELL
+from warrener.rules.joins import EACH, OVER, SUCCEEDED
 from warrener.runs import FINAL, RunState
 from warrener.states import HELD, IN_FLIGHT, State
 from warrener.values.json_text import Json
@@ -40,7 +40,7 @@ _SHOWN_LINES = 20
 _LAST_INTERVENTIONS = 5
 _SHOWN_CHANGE = 200
 _OPTIONS = {"succeeded": "as succeeded", "alone": "alone", "fresh_items": "with fresh items"}
-_CONDITIONS = {EACH: "item by item", WELL: "succeeded", OVER: "ended"}
+_CONDITIONS = {EACH: "item by item", OVER: "ended"}
 """The conditions of needs that have other words inside."""
 
 

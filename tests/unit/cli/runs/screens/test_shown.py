@@ -75,14 +75,14 @@ def test_what_people_did_is_told(
 
 def test_a_graph_says_in_plain_words_when_a_task_begins(capsys: pytest.CaptureFixture[str]) -> None:
     tasks = [TASK, *(TASK.model_copy(update={"n": n, "name": name}) for n, name in enumerate(("drop", "next"), 1))]
-    needs = [("drop", "began"), ("next", "well")]
+    needs = [("drop", "began"), ("next", "over")]
     show_graph(
         RUN.model_copy(update={"tasks": tasks}),
         [NeedView(task=name, needs="plot", condition=condition) for name, condition in needs],
     )
     out = capsys.readouterr().out
     assert "if plot began" in out
-    assert "if plot succeeded" in out
+    assert "if plot ended" in out
 
 
 def test_earlier_interventions_are_counted(capsys: pytest.CaptureFixture[str]) -> None:
