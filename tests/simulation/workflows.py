@@ -41,7 +41,9 @@ def _add_data(rng: Random, task: dict[str, Any]) -> None:
     if rng.random() < 0.3:
         task["produces"] = [f"made/{n}"]
     if rng.random() < 0.6 and ("call" in task or "job" in task):
-        task["cache"] = {"key": key, "scope": "project", "ttl": rng.choice(("1s", "1s", "1d"))}
+        is_map = "for_each" in task or any(isinstance(need, dict) and "each" in need for need in task.get("needs", ()))
+        shared = f"{{{{ '{key}' if item is defined else '' }}}}" if is_map else key  # else each item has its own
+        task["cache"] = {"key": shared, "scope": "project", "ttl": rng.choice(("1s", "1s", "1d"))}
         if "call" in task:
             task["call"]["args"]["KEY"] = key
         else:
