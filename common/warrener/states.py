@@ -39,7 +39,7 @@ class Move(StrEnum):
     FIND = "find"  # the holder came back in time
     PLACE_ANEW = "place_anew"  # no worker claimed it in time, or its lease ran out
     RETRY = "retry"  # the attempt failed, and the task has tries left
-    REPEAT = "repeat"  # the attempt succeeded, and the task is to be done again
+    REPEAT = "repeat"  # another attempt follows after a wait, and costs no retry
     SUCCEED = "succeed"
     HOLD = "hold"  # its run is paused, or it begins anew
     DEFER = "defer"  # others begin to work for it
@@ -85,6 +85,7 @@ MOVES: dict[tuple[State, Move], State] = {
     (S.ORDERED, M.REPEAT): S.WAITING,
     (S.ORDERED, M.SUCCEED): S.SUCCEEDED,  # a direct call
     (S.ORDERED, M.FAIL): S.FAILED,
+    (S.ORDERED, M.EXPIRE): S.EXPIRED,  # no worker claimed it within its grace
     (S.ORDERED, M.CANCEL): S.CANCELLING,
     (S.RUNNING, M.LOSE): S.UNREACHABLE,
     (S.RUNNING, M.PLACE_ANEW): S.READY,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from typing import Literal
 
 from pydantic import Field
@@ -23,6 +24,9 @@ from warrener.rules.progress import MOST_LINE
 from warrener.values.bounds import LARGEST, Seconds, Sentence, Serial, Word
 from warrener.values.instants import Instant
 from warrener.values.json_text import Json
+
+DIRECT_FOR = timedelta(hours=1)
+"""How long after it was issued a direct order may start without a claim."""
 
 
 class RunSite(Part):

@@ -82,6 +82,15 @@ def _above_zero(value: timedelta) -> timedelta:
     return value
 
 
+MIN_LEASE = timedelta(seconds=2)
+
+
+def _long_enough_for_a_lease(value: timedelta) -> timedelta:
+    if value < MIN_LEASE:
+        raise ValueError(f"must be {MIN_LEASE.seconds}s or more, or the lease ends before a worker can start the task")
+    return value
+
+
 def _as_seconds(value: timedelta) -> float:
     seconds = value.total_seconds()
     return int(seconds) if seconds.is_integer() else seconds
@@ -91,6 +100,8 @@ Duration = Annotated[timedelta, BeforeValidator(read_duration), PlainSerializer(
 """A length of time: seconds in JSON, `30s`, `5m`, `2h`, `1d`, `500ms` where people write it."""
 
 PositiveDuration = Annotated[Duration, AfterValidator(_above_zero)]
+
+LeaseDuration = Annotated[Duration, AfterValidator(_long_enough_for_a_lease)]
 
 
 # ── what grows ───────────────────────────────────────────────────────────────────────────────────────────────────

@@ -8,7 +8,7 @@ from typing import Literal
 
 from pydantic import Field, field_validator
 
-from warrener.rules.retries import PositiveDuration
+from warrener.rules.retries import LeaseDuration, PositiveDuration
 from warrener.settings.common import CommonSettings
 from warrener.settings.texts import KeptFor, OptionalPath
 
@@ -23,7 +23,7 @@ class SchedulerSettings(CommonSettings):
 
     Read at the start: a scheduler that expects less than another allows itself would take its shards from it.
     """
-    lease: PositiveDuration = timedelta(seconds=30)
+    lease: LeaseDuration = timedelta(seconds=30)
     """How long an attempt may go without a heartbeat, unless its task says otherwise.
 
     Longer: attempts outlive longer outages; the work of a dead worker waits as long.

@@ -49,6 +49,7 @@ class TaskRow:
     due_at: datetime | None = None
     attempt: int = 0
     tries: int = 0
+    requeues: int = 0
     worker: WorkerName | None = None
     boot: BootId | None = None
     ordered_at: datetime | None = None

@@ -87,6 +87,7 @@ _RUN_CHANGES = (
 _TASK_CHANGES = (
     "state", "unmet", "level", "ready_at", "due_at", "attempt", "tries", "worker", "boot", "ordered_at", "started_at",
     "finished_at", "cause", "message", "exit_code", "output", "joined", "excused", "queued_at", "first_attempt",
+    "requeues",
 )  # fmt: skip
 
 

@@ -283,6 +283,7 @@ tasks = Table(
     Column("due_at", Moment),  # when the owner must look again: retry, grace, order, lease; not for age
     Column("attempt", Integer, nullable=False),
     Column("tries", Integer, nullable=False),  # failed tries that count against `retry`
+    Column("requeues", Integer, nullable=False),  # attempts in a row that were lost or never started
     Column("worker", Text),
     Column("boot", Text),
     Column("ordered_at", Moment),

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import timedelta
 
 import structlog
 
@@ -20,7 +19,7 @@ from warrener.ids import shard_of
 from warrener.kinds import Kind
 from warrener.messages import topology
 from warrener.messages.keys import HEADER, OrderVerifier
-from warrener.messages.orders import Orders
+from warrener.messages.orders import DIRECT_FOR, Orders
 from warrener.messages.topology import CLAIM_HEADER
 from warrener.messages.wire import decode
 from warrener.patience import backoff_s
@@ -29,9 +28,6 @@ from warrener.worker.attempt import Bundle, give_back
 from warrener.worker.attempts import Attempts
 from warrener.worker.life import Life
 from warrener.worker.slots import Slots
-
-OLD = timedelta(hours=1)
-"""A direct order that is older than this is claimed."""
 
 _TAKE_CALLS = 64
 _STOP_PULLING_S = 2.0
@@ -157,7 +153,7 @@ class OrderIntake:
     def _is_direct(self, delivery: Delivery, orders: Orders) -> bool:
         if orders.claim or delivery.redelivered or delivery.headers.get(CLAIM_HEADER) == "1":
             return False
-        return abs(self._life.clock.now() - orders.issued_at) < OLD
+        return abs(self._life.clock.now() - orders.issued_at) < DIRECT_FOR
 
     async def _park(self, delivery: Delivery, subscription: Subscription, reason: str) -> None:
         await self._life.post.park(delivery, reason)

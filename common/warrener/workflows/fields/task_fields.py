@@ -14,7 +14,7 @@ from warrener.kinds import Kind
 from warrener.rules.joins import Join
 from warrener.rules.limits import ATTEMPT, FAMILY, KEEPS, LARGEST, MOST_LIMITS, NAME, QUOTA, Use
 from warrener.rules.ordering import DEFAULT_PRIORITY
-from warrener.rules.retries import Duration, PositiveDuration, Retry
+from warrener.rules.retries import Duration, LeaseDuration, PositiveDuration, Retry
 from warrener.rules.time.deadlines import check_wall_time
 from warrener.values.json_text import Json
 from warrener.values.problems import Path, printable, show
@@ -99,7 +99,7 @@ class Defaults(Written):
     priority: int = Field(default=DEFAULT_PRIORITY, ge=0, le=9, strict=True)
     weight: int = Field(default=1, ge=1, le=10_000, strict=True)
     timeout: PositiveDuration | None = None
-    lease: PositiveDuration | None = None
+    lease: LeaseDuration | None = None
     grace: Duration | None = None
     grace_from: GraceFrom = "ready"
     deadline: Duration | None = None

@@ -140,7 +140,7 @@ def _timed(task: TaskRow, attempts: Sequence[AttemptRow], now: datetime) -> str:
     if task.due_at is None:
         return ""
     policy, until = policy_of(task.policy), f"It waits until {clock(task.due_at, now)}"
-    if attempts and attempts[-1].ended == Move.REPEAT:
+    if attempts and attempts[-1].ended in (Move.REPEAT, Move.PLACE_ANEW):
         return f"{until} {_again(task, attempts[-1])}."
     if task.tries:
         return f"{until} for try {task.tries + 1} of {policy.retry.count + 1}{_because(task, attempts)}."

@@ -309,7 +309,10 @@ def _grace(task: TaskRow, now: datetime) -> str:
 
 def _ordered(task: TaskRow, now: datetime) -> str:
     to = f"to {task.worker} " if task.worker else ""
-    anew = f"; if no worker starts it by {clock(task.due_at, now)}, it is ordered again" if task.due_at else ""
+    then = "is ordered again" + (
+        "" if policy_of(task.policy).grace_s is None else ", or expires at the end of its grace"
+    )
+    anew = f"; if no worker starts it by {clock(task.due_at, now)}, it {then}" if task.due_at else ""
     return f"It was ordered {to}at {since(task.ordered_at, now)} and waits for a worker to start it{anew}."
 
 

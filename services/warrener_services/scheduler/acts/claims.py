@@ -20,6 +20,7 @@ from warrener_services.scheduler.book.fleet.workers import KnownWorker
 from warrener_services.scheduler.tick.terms import LEASE_MARGIN
 from warrener_services.scheduler.tick.tick import Tick
 
+from .grace import expire_if_late
 from .hosts.suspicion import note_silence
 from .sites import bind, run_site_for, site_of, uses_folder
 
@@ -127,6 +128,8 @@ def _refusal(tick: Tick, worker: KnownWorker, message: Claims, claim: Claim) -> 
         return "cancelled"
     if row.worker not in (None, message.worker):
         return "it was meant for another worker"
+    if claim.token is None and expire_if_late(tick, row):  # a claim with a token is for a call that has started
+        return "its grace is over"
     drain = tick.book.fleet.restraints.drain_of(worker)
     if claim.token is None and drain is not None:
         _place_soon(tick, row)

@@ -5,7 +5,7 @@ One index serves all.
 
 from __future__ import annotations
 
-from datetime import datetime, timedelta
+from datetime import timedelta
 
 from warrener.errors import Cause
 from warrener.kinds import Kind
@@ -16,7 +16,6 @@ from warrener.store.tasks import TaskRow
 from warrener.values.json_text import compact
 from warrener.workflows.fields.params import fill_params, read_params
 from warrener.workflows.fields.policy import APPROVED, policy_of
-from warrener.workflows.matching import names_of_task
 from warrener.workflows.packed import asked_of
 from warrener.workflows.throttles import works_within
 from warrener_services.scheduler.acts.placing.candidates import places
@@ -25,10 +24,11 @@ from warrener_services.scheduler.tick.tick import Tick
 from .claims import may_be_taken
 from .flow.children import time_out_child
 from .flow.successors import stand_in_line
-from .hosts.losses import place_lost
+from .grace import due_within_grace, expire_if_late, grace_deadline
 from .hosts.suspicion import is_dead, note_death, note_silence
 from .placing.bodies import fault_of_next
 from .reports import fail
+from .requeue import requeue
 from .sites import astray
 
 _HELD = {"hold": "it is held, as on_lost says", "retry": "its job goes on at its target"}
@@ -99,40 +99,35 @@ def expire_overdue(tick: Tick) -> bool:
 
 
 def _heed_grace(tick: Tick, row: TaskRow, need: str | None = None) -> None:
-    """Expire a task whose grace is over, unless an attempt of it has started; `need`: the task that came too late."""
-    assert row.ready_at is not None
-    ends_at = tick.runs.grace_ends_at(row, _grace_from(tick, row, row.ready_at))
-    is_over = ends_at is not None and ends_at <= tick.now
-    if is_over and not _has_started(tick, row):
-        why = "no worker could start it within" if need is None else f"{need} ended too late for"
-        tick.move(row, Move.EXPIRE, message=f"{why} its grace of {policy_of(row.policy).grace_s:g} s")
-    else:
+    """Expire a ready task whose grace is over, or look again when it is. `need` is the task that ended too late."""
+    if not expire_if_late(tick, row, need):
         tick.note(row)
-        row.due_at = None if is_over else ends_at
-
-
-def _has_started(tick: Tick, row: TaskRow) -> bool:
-    attempts = (*tick.tx.tasks.attempts(row.ref), *tick.changes.attempts) if row.attempt else ()
-    return any(one.started_at or one.ended == Move.SUCCEED for one in attempts if (one.run, one.n) == row.ref)
-
-
-def _grace_from(tick: Tick, row: TaskRow, ready_at: datetime) -> datetime:
-    """Return when the grace of a task begins: anew after a pause, and a while from now during one."""
-    restraints, names = tick.book.fleet.restraints, names_of_task(row)
-    if not restraints.pauses.isdisjoint(names):
-        return tick.now + _GOES_ON
-    return max([ready_at, *(restraints.resumed[name] for name in names if name in restraints.resumed)])
+        row.due_at = grace_deadline(tick, row)
 
 
 def _ordered(tick: Tick, row: TaskRow) -> None:
-    if _extended(tick, row):
+    if expire_if_late(tick, row):
         return
+    if _extended(tick, row) or _time_out_order(tick, row):
+        row.due_at = due_within_grace(tick, row, row.due_at or tick.now)
+
+
+def _time_out_order(tick: Tick, row: TaskRow) -> bool:
+    """Requeue a task that no worker has claimed, unless its order may stand for longer; return whether it does."""
     if may_be_taken(tick, row) and not _is_overbooked(tick, row):  # else its worker is not to blame
         if _awaited(tick, row):
-            return
+            return True
         if row.worker is not None:
             tick.book.fleet.lapse(row.worker, tick.now)
-    tick.make_ready(row, Move.PLACE_ANEW)
+    requeue(tick, row, counts=not _has_waited_for_busy_workers(tick, row))
+    return False
+
+
+def _has_waited_for_busy_workers(tick: Tick, row: TaskRow) -> bool:
+    """Return whether an order has stood for its whole time, and no worker of its lane has a slot for it."""
+    if row.ordered_at is None or tick.now - row.ordered_at < tick.terms.order_timeout:
+        return False
+    return all(worker.free < row.weight for worker in tick.book.fleet.of_lane(row.lane, tick.now))
 
 
 def _is_overbooked(tick: Tick, row: TaskRow) -> bool:
@@ -162,7 +157,7 @@ def _lease(tick: Tick, row: TaskRow) -> None:
     if policy.on_lost == "retry" and not policy.outlives:
         note_silence(tick, row.attempt_ref)
         if not is_dead(tick, row) or not note_death(tick, row):
-            place_lost(tick, row)
+            requeue(tick, row)
             tick.adrift.add(row.run)
     elif policy.on_lost == "fail":
         tick.move(row, Move.FAIL, cause=Cause.LOST, message=_lost(row))

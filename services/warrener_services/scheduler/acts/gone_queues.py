@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from warrener.states import Move, State
+from warrener.states import State
+from warrener_services.scheduler.acts.requeue import requeue
 from warrener_services.scheduler.tick.tick import Tick
 
 RECALLED_A_TICK = 500
@@ -17,7 +18,7 @@ def recall(tick: Tick) -> None:
         row = tick.book.in_flight.get(ref)
         if row is not None and row.attempt == attempt and row.state is State.ORDERED:
             tick.doing = ref
-            tick.make_ready(row, Move.PLACE_ANEW)
+            requeue(tick, row)
     tick.doing = None
     if lost:
         tick.book.look_by(tick.now)

@@ -23,9 +23,9 @@ from warrener_services.scheduler.tick.tick import Tick
 
 from .claims import on_claims
 from .dispatch.circuits import note_reach
-from .hosts.losses import place_lost
 from .hosts.suspicion import heard_again, note_death, note_direct_death
 from .proofs import holds, proves_life, was_granted
+from .requeue import requeue
 from .usage import note_progress
 
 
@@ -142,7 +142,7 @@ def _end_lives(tick: Tick, beat: Heartbeat) -> None:
         elif row.state not in HELD or policy_of(row.policy).on_lost != "retry":
             continue
         elif is_harmless or over[row.boot].planned or not note_death(tick, row):
-            place_lost(tick, row)
+            requeue(tick, row)
 
 
 def _end_direct(tick: Tick, beat: Heartbeat, lives: Sequence[EndedLife]) -> None:

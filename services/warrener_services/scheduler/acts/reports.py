@@ -26,11 +26,11 @@ from .flow.adding import add_tasks
 from .flow.closing import halt_soon
 from .flow.repeating import asks_to_go_on, begins_again
 from .hosts.blame import note_failure, note_success
-from .hosts.losses import place_lost
 from .hosts.suspicion import condemn, is_on_trial, note_silence
 from .placing.bodies import outgrown
 from .placing.paths import learn
 from .proofs import knows_token, proved, was_granted
+from .requeue import requeue
 from .usage import keep_usage
 
 
@@ -113,10 +113,8 @@ def apply_report(tick: Tick, row: TaskRow, report: Report, reporter: str) -> Non
     row.started_at = started_at
     may_again = not report.begun or policy_of(row.policy).on_lost == "retry"
     if report.cause is Cause.LOST and row.state in HELD and may_again:
-        if report.begun:
-            place_lost(tick, row, report.message)  # with its node, say, or its lease ran out at the worker first
-        else:
-            tick.make_ready(row, Move.PLACE_ANEW)
+        row.started_at = started_at if report.begun else None
+        requeue(tick, row, report.message)  # lost with its node, for example, or its lease ran out at the worker first
         return
     if report.cause is Cause.POISON:
         if is_on_trial(tick, row) and row.state in HELD:

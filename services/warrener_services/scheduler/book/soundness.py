@@ -83,7 +83,7 @@ def has_possible_numbers(row: TaskRow) -> bool:
     return (
         kinds == _WHOLE and type(row.minus_path_s) in (int, float)
         and 0 <= row.priority <= MAX_PRIORITY and 1 <= row.weight <= LARGEST and 0 <= row.attempt < LARGEST
-        and row.tries >= 0 and row.unmet >= 0 and math.isfinite(row.minus_path_s)
+        and type(row.requeues) is int and row.tries >= 0 and row.unmet >= 0 and math.isfinite(row.minus_path_s)
         and ((row.ready_at is not None and row.queued_at is not None) or row.state is not State.READY)
     )  # fmt: skip
 

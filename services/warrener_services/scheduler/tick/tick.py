@@ -180,16 +180,15 @@ class Tick:
         if after in FINAL or what in TOLD_MOVES:
             self.out.task_event(row)
 
-    def make_ready(self, row: TaskRow, what: Move, why: str | None = None) -> None:
-        """Make a task ready: its needs are met, its retry time has come, or it is placed anew, and `why`."""
-        if what is Move.PLACE_ANEW:
-            self.end_attempt(row, what, Cause.LOST, why or "no worker started it in time, or its worker was lost")
+    def make_ready(self, row: TaskRow, what: Move) -> None:
+        """Make a task ready: its needs are met, its retry time has come, or `requeue` sends it back."""
         if what is Move.NEEDS_MET and self.room_for(row) < 1:
             self.note(row)
             row.due_at = None  # it is held until another one ends
             self.held[row.run].append(row)
             return
-        if what is Move.PLACE_ANEW and row.ready_at:
+        is_requeued = what is Move.PLACE_ANEW or (row.requeues and row.due_at)  # at once, or after its back-off
+        if is_requeued and row.ready_at:
             ready_at, queued_at = row.ready_at, row.queued_at or row.ready_at
         else:
             ready_at, queued_at = self.now, self._queue_time(row)
@@ -199,7 +198,7 @@ class Tick:
             due_at=self.runs.grace_ends_at(row, ready_at),
             worker=None, boot=None, ordered_at=None, started_at=None, profile=first_profile(self.book, row),
         )  # fmt: skip
-        if what is Move.PLACE_ANEW and row.ref in self._changed:
+        if is_requeued and row.ref in self._changed:
             self._changed[row.ref].relined = True  # a book that was read anew may have given it another profile
         if row.run in self.book.paused:
             self.move(row, Move.HOLD, due_at=None)
@@ -258,6 +257,8 @@ class Tick:
         *, worker: WorkerName | None = None,
     ) -> None:  # fmt: skip
         """Keep the attempt of a task that goes on."""
+        if what is not Move.PLACE_ANEW:
+            row.requeues = 0
         self.changes.attempts.append(
             AttemptRow(
                 row.run, row.n, row.attempt, what, worker or row.worker, row.ordered_at, row.started_at, self.now,

@@ -189,6 +189,7 @@ def test_a_life_that_died_with_its_first_grant_on_the_way_holds_nothing_for_ever
     assert (rig.task(run).attempt, rig.task(run).tries) == (2, 0)
 
 
+@pytest.mark.usefixtures("without_backoff")
 def test_no_task_is_poison_because_workers_died_that_had_it_run_elsewhere(rig: Rig) -> None:
     run = rig.submit({"a": job()})
     ended = []

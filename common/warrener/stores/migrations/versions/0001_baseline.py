@@ -179,6 +179,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("due_at", sa.BigInteger),
         sa.Column("attempt", sa.Integer, nullable=False),
         sa.Column("tries", sa.Integer, nullable=False),
+        sa.Column("requeues", sa.Integer, nullable=False),
         sa.Column("worker", sa.Text),
         sa.Column("boot", sa.Text),
         sa.Column("ordered_at", sa.BigInteger),

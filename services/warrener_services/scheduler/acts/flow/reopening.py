@@ -503,4 +503,4 @@ _BEGINNING = dict.fromkeys(
         "cause", "message", "exit_code", "output", "worker", "boot", "ordered_at", "started_at", "finished_at",
         "ready_at", "due_at", "joined", "excused",
     )
-) | {"tries": 0}  # fmt: skip
+) | {"tries": 0, "requeues": 0}  # fmt: skip

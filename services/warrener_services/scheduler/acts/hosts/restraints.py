@@ -6,7 +6,8 @@ from datetime import timedelta
 
 from warrener.rules.alerts import Alert, AlertKind
 from warrener.rules.fleet.penalties import Penalty
-from warrener.states import Move, State
+from warrener.states import State
+from warrener_services.scheduler.acts.requeue import requeue
 from warrener_services.scheduler.tick.tick import Tick
 
 LOOK_EVERY = timedelta(seconds=1)
@@ -55,7 +56,7 @@ def _recall(tick: Tick, workers: set[str]) -> None:
     """Place anew the orders of a worker that takes no more work, as far as they are unclaimed."""
     for row in list(tick.book.in_flight.values()):
         if row.state is State.ORDERED and row.worker in workers:
-            tick.make_ready(row, Move.PLACE_ANEW)
+            requeue(tick, row)
 
 
 def _tell(tick: Tick) -> None:

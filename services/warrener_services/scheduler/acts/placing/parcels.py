@@ -13,17 +13,17 @@ from warrener.ids import DEFAULT_PROJECT, new_token
 from warrener.kinds import Kind
 from warrener.lanes import Lane
 from warrener.messages.keys import HEADER
-from warrener.messages.orders import Orders, PackAddress
+from warrener.messages.orders import DIRECT_FOR, Orders, PackAddress
 from warrener.messages.topology import ORDERS
 from warrener.rules.credit import LONG, bundle_size
 from warrener.rules.ordering import TOP
 from warrener.store.tasks import TaskRow
 from warrener.values.json_text import compact
 from warrener.workflows.fields.policy import is_said, policy_of
+from warrener_services.scheduler.acts.grace import grace_deadline
 from warrener_services.scheduler.acts.hosts.suspicion import is_apart
 from warrener_services.scheduler.acts.usage import last_progress
 from warrener_services.scheduler.book.book import Book
-from warrener_services.scheduler.book.limits import OwnPortions
 from warrener_services.scheduler.tick.tick import Tick
 
 from .bodies import body_of, policy_for
@@ -39,7 +39,7 @@ def send_all(tick: Tick, ordered: Sequence[tuple[TaskRow, float | None]], lane: 
     are_known, long_s = True, LONG.total_seconds()
     for row, seconds in ordered:
         if _is_light(row) and row.level != TOP and not row.templated and (seconds is None or seconds < long_s):
-            light[not row.limits or is_direct(row, tick.book.limits)].append(row)
+            light[not (row.limits or "grace_s" in row.policy) or is_direct(tick, row)].append(row)
             are_known = are_known and seconds is not None
             continue
         tick.doing = row.ref
@@ -53,9 +53,12 @@ def send_all(tick: Tick, ordered: Sequence[tuple[TaskRow, float | None]], lane: 
             send(tick, bundle, lane)
 
 
-def is_direct(row: TaskRow, limits: OwnPortions) -> bool:
+def is_direct(tick: Tick, row: TaskRow) -> bool:
     """Tell whether a worker may start this task without a claim."""
-    return _is_light(row) and not (row.limits and limits.are_strict(row.limits))
+    if not _is_light(row) or (row.limits and tick.book.limits.are_strict(row.limits)):
+        return False
+    deadline = grace_deadline(tick, row)  # only the answer to a claim can keep a call from starting after its grace
+    return deadline is None or deadline - tick.now > DIRECT_FOR
 
 
 def _is_light(row: TaskRow) -> bool:
@@ -81,7 +84,7 @@ def _bundles(
 
 def send(tick: Tick, rows: Sequence[TaskRow], lane: Lane, *, lives: timedelta | None = None) -> None:
     """Send the order of these tasks to a lane; `lives`: how long it may wait there."""
-    direct = is_direct(rows[0], tick.book.limits)
+    direct = is_direct(tick, rows[0])
     body = write_orders(tick, rows, claim=not direct, lane=lane, lives=lives)
     tick.out.order(
         rows[0].shard,

@@ -25,6 +25,7 @@ from warrener.rules.placing.room import FreeRoom, Offers, patience_s
 from warrener.rules.profiles import Profile
 from warrener.store.tasks import TaskRow
 from warrener.workflows.fields.policy import policy_of
+from warrener_services.scheduler.acts.grace import due_within_grace
 from warrener_services.scheduler.acts.placing import reserving
 from warrener_services.scheduler.acts.placing.allowance import Allowance
 from warrener_services.scheduler.acts.placing.candidates import belongs_to, biases, places, plain_candidate
@@ -186,9 +187,8 @@ class Placer:
         if (found := room.cheapest(one)) is not None:
             room.take(one, found[0])
             self._chosen.append((row, one, *found))
-            self._tick.amend(
-                row, worker=room.offers.places[found[0]].worker, due_at=order_due(self._tick, is_shared=False)
-            )
+            due_at = due_within_grace(self._tick, row, order_due(self._tick, is_shared=False))
+            self._tick.amend(row, worker=room.offers.places[found[0]].worker, due_at=due_at)
 
     def _candidate(self, row: TaskRow, plain: Candidate, seconds: float | None, *, is_owed: bool) -> Candidate:
         """Add what depends on the task itself. Times stand in it only if they count: equal tasks share their work."""

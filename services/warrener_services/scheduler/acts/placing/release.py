@@ -25,6 +25,7 @@ from warrener.store.tasks import TaskRow
 from warrener.workflows.fields.policy import policy_of
 from warrener.workflows.matching import names_of_task
 from warrener_services.scheduler.acts.dispatch.circuits import orders_allowed
+from warrener_services.scheduler.acts.grace import due_within_grace
 from warrener_services.scheduler.acts.large_runs import UNKNOWN_S
 from warrener_services.scheduler.acts.placing.allowance import Allowance
 from warrener_services.scheduler.acts.placing.bodies import body_of, fault_of_next
@@ -324,10 +325,14 @@ class _Release:
             take_limits(tick, row, line.name)
         if seconds is not None and seconds >= _LONG_S:
             load.endings.expect(row.ref, expected_end(tick.now, seconds), book.in_flight, load.in_flight)
+        due_at, has_grace = order_due(tick, is_shared=worker is None), row.due_at is not None
         tick.move(
             row, Move.ORDER, attempt=tick.terms.next_attempt(row), worker=worker, boot=None, ordered_at=tick.now,
-            started_at=None, due_at=order_due(tick, is_shared=worker is None), profile=profile_text(profile),
+            started_at=None, due_at=due_at, profile=profile_text(profile),
         )  # fmt: skip
+        if has_grace:
+            row.due_at = due_within_grace(tick, row, due_at)
+            book.look_by(row.due_at)
         if line.key:
             book.charges.start(book.lines, row, line.key, (load.typical_s or UNKNOWN_S) if seconds is None else seconds)
         if worker is None:

@@ -113,6 +113,7 @@ class Fleet:
             beat.slots,
             beat.withheld,
             beat.limit,
+            free=beat.free,
             isolates=beat.isolates,
             outlives=beat.outlives,
             folder=beat.folder,

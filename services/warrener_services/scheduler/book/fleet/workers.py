@@ -39,6 +39,8 @@ class KnownWorker:
     obeys: int | None
     """The limit that the worker obeys, and the one that it should obey."""
     limit: Limit = NONE
+    free: int = 0
+    """The slots that it reported as free, for tasks of any lane and scheduler."""
     isolates: bool = False
     outlives: bool = False
     folder: str = ""

@@ -119,6 +119,7 @@ def test_a_call_has_a_trial_before_it_is_poison(rig: Rig) -> None:
     assert "SIGSEGV" in task.message
 
 
+@pytest.mark.usefixtures("without_backoff")
 def test_restarts_within_a_long_call_do_not_end_it(rig: Rig) -> None:
     run = rig.submit({"a": call(once=True)})
     for number in range(1, 10):
@@ -190,6 +191,7 @@ def test_a_call_that_failed_or_waited_often_stays_with_the_others(rig: Rig, call
         rig.deliver(caller.beat())
 
 
+@pytest.mark.usefixtures("without_backoff")
 def test_ten_deaths_and_workers_that_cannot_isolate_need_no_trial(rig: Rig) -> None:
     for isolates, deaths in ((True, 10), (False, 3)):
         run = rig.submit({"a": call(once=True)})
@@ -209,6 +211,7 @@ def test_only_who_had_the_order_may_say_that_it_died_of_it(rig: Rig) -> None:
     assert not rig.engine.book.deaths
 
 
+@pytest.mark.usefixtures("without_backoff")
 def test_a_worker_that_leaves_as_planned_did_not_die(rig: Rig) -> None:
     run = rig.submit({"a": job()})
     for number in range(1, 6):
@@ -316,6 +319,7 @@ def test_an_order_for_one_worker_waits_as_long_as_that_one_is_heard(
     assert rig.routes[-1][0] == goes_to
 
 
+@pytest.mark.usefixtures("without_backoff")
 def test_what_ended_with_a_worker_that_left_as_planned_is_no_death(rig: Rig) -> None:
     """A function in a thread is still listed in the last heartbeat; the next life says that it is over."""
     run = rig.submit({"a": job()})

@@ -27,7 +27,7 @@ def wait_under_load(yard: Yard, task: dict[str, Any], load: dict[str, Any], seco
     """Submit a task while other runs keep every slot busy and a few more waiting."""
     submitted, run = 0, None
     for second in range(seconds):
-        while submitted - len(yard.starts) < 8:
+        while submitted - len(yard.starts) < (8 if run is None else 16):
             yard.submit({"load": nap(yard.rng.randint(1, 3), **load)})
             submitted += 1
         yard.work(1)
