@@ -161,6 +161,38 @@ def test_other_actions_run_their_programs(folder: Path, body: str, printed: str)
     assert (done.returncode, done.stdout) == (0, printed)
 
 
+def _run_with_value(folder: Path, body: str, value: str, **programs: str) -> subprocess.CompletedProcess[str]:
+    """Run the job of an action whose property `x` has this value when the job starts."""
+    section = job(folder, body, properties="x=1")
+    assert "{{ params.x }}" in section["argv"]
+    argv = [value if word == "{{ params.x }}" else word for word in section["argv"]]
+    return run({**section, "argv": argv}, folder, **programs)
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "<ssh><host>${x}</host><command>ls</command></ssh>",
+        "<email><to>${x}</to><subject>s</subject><body>hello</body></email>",
+        "<fs><delete path='${x}'/></fs>",
+        "<java><main-class>${x}</main-class></java>",
+    ],
+)
+def test_a_value_does_not_become_an_option(folder: Path, body: str) -> None:
+    programs = dict.fromkeys(("ssh", "mail", "hadoop", "java"), "echo started")
+    assert _run_with_value(folder, body, "plain", **programs).stdout == "started\n"
+    done = _run_with_value(folder, body, "-oProxyCommand=id", **programs)
+    assert (done.returncode, done.stdout) == (1, "")
+    assert "would be read as an option" in done.stderr
+
+
+@pytest.mark.parametrize(("element", "printed"), [("arg", "[a;b $(id) 'c'\\]"), ("args", "[a;b][$(id)]['c'\\]")])
+def test_a_value_does_not_become_a_command_of_a_remote_shell(folder: Path, element: str, printed: str) -> None:
+    body = f"<ssh><host>h</host><command>show</command><{element}>${{x}}</{element}></ssh>"
+    done = _run_with_value(folder, body, "a;b $(id)\n'c'\\", ssh='shift 3; sh -c "$*"', show='printf "[%s]" "$@"')
+    assert done.stdout == printed
+
+
 def test_an_action_that_nothing_here_does_fails_and_says_why(folder: Path) -> None:
     found = translated(folder, action(body="<git><git-uri>x</git-uri></git>"))
     assert judged(found) == ["workflow.xml:3: no: <git>: there is no action 'git' here"]

@@ -10,7 +10,16 @@ from warrener.values.json_text import Json
 from warrener.values.problems import printable
 from warrener.workflows.imports.oozie.document import Element
 from warrener.workflows.imports.oozie.parameters import FOLDER
-from warrener.workflows.imports.oozie.programs import INPUT, Words, commands, file_steps, is_file_step
+from warrener.workflows.imports.oozie.programs import (
+    INPUT,
+    Operand,
+    RemoteWord,
+    RemoteWords,
+    Words,
+    commands,
+    file_steps,
+    is_file_step,
+)
 from warrener.workflows.imports.oozie.reading import ActionReader
 from warrener.workflows.imports.stand_ins import NOTHING, shell_word
 from warrener.workflows.imports.verdicts import Answer, Verdicts
@@ -23,6 +32,8 @@ _LEFT_OUT = {
 _BROUGHT = ("file", "archive")
 _CAPTURED = ("shell", "ssh")
 """The actions whose output is a text of `key=value` lines."""
+_REFUSE_OPTION = """case {0} in -*) printf 'the value %s would be read as an option\\n' {0} >&2; exit 1;; esac"""
+_ESCAPED = r'''"$(printf %s {0} | tr '\n' ' ' | sed 's/[^[:alnum:]{1}_./=:,@+-]/\\&/g')"'''
 _CAPTURE = r"""code=$?
 cat "$WARRENER_OUTPUT.txt"
 tr -d '\000-\011\013-\037' <"$WARRENER_OUTPUT.txt" | sed -n 's/[\\"]/\\&/g; s/^ *\([^= ]*\) *= *\(.*\)$/,"\1": "\2"/p' |
@@ -100,7 +111,12 @@ class _Script:
     def word(self, text: str) -> str:
         if "{{" not in text:
             return shell_word(text)
-        return f'"${{{self._given.setdefault(text, len(self._given) + 1)}}}"'
+        value = f'"${{{self._given.setdefault(str(text), len(self._given) + 1)}}}"'
+        if isinstance(text, Operand) and text.startswith("{{"):
+            self.lines.append(_REFUSE_OPTION.format(value))
+        if isinstance(text, RemoteWord | RemoteWords):
+            return _ESCAPED.format(value, " " if isinstance(text, RemoteWords) else "")
+        return value
 
     def run(self, every: Iterable[Words], *, captures: bool) -> None:
         *first, last = map(self._command, every)

@@ -16,6 +16,25 @@ Words = list[str]
 INPUT = "\0"
 """Stands before a last word that the program reads as its input."""
 
+
+class Operand(str):
+    """A word that must not become an option: the job fails if a template makes it start with a dash."""
+
+    __slots__ = ()
+
+
+class RemoteWord(str):
+    """A word that a remote shell parses again: the value of a template is escaped for that shell."""
+
+    __slots__ = ()
+
+
+class RemoteWords(str):
+    """Like `RemoteWord`, but spaces in the value still separate words."""
+
+    __slots__ = ()
+
+
 _WORD = re.compile(r"(?:\$\{[^}]*+\}|\S)+")
 """A word of a line of options; an expression may have spaces."""
 _PLACES = {
@@ -26,12 +45,12 @@ _PLACES = {
 
 
 def _shell(action: ActionReader) -> Iterator[Words]:
-    yield [action.one("exec"), *action.each("argument")]
+    yield [Operand(action.one("exec")), *action.each("argument")]
 
 
 def _java(action: ActionReader) -> Iterator[Words]:
     options = [word for said in ("java-opts", "java-opt") for word in _split(action, said)]
-    yield ["java", *options, "-cp", ".:lib/*", action.one("main-class"), *action.each("arg")]
+    yield ["java", *options, "-cp", ".:lib/*", Operand(action.one("main-class")), *action.each("arg")]
 
 
 def _pig(action: ActionReader) -> Iterator[Words]:
@@ -61,7 +80,7 @@ def _sqoop(action: ActionReader) -> Iterator[Words]:
 def _spark(action: ActionReader) -> Iterator[Words]:
     options = {"master": "--master", "mode": "--deploy-mode", "name": "--name", "class": "--class"}
     said = [word for name, option in options.items() for word in _option(action, name, option)]
-    yield ["spark-submit", *said, *_split(action, "spark-opts"), action.one("jar"), *action.each("arg")]
+    yield ["spark-submit", *said, *_split(action, "spark-opts"), Operand(action.one("jar")), *action.each("arg")]
 
 
 def _distcp(action: ActionReader) -> Iterator[Words]:
@@ -79,13 +98,13 @@ def _map_reduce(action: ActionReader) -> Iterator[Words]:
 
 
 def _ssh(action: ActionReader) -> Iterator[Words]:
-    words = [*action.each("args"), *action.each("arg")]
-    yield ["ssh", "-o", "BatchMode=yes", action.one("host"), action.one("command"), *words]
+    words = [*map(RemoteWords, action.each("args")), *map(RemoteWord, action.each("arg"))]
+    yield ["ssh", "-o", "BatchMode=yes", Operand(action.one("host")), Operand(action.one("command")), *words]
 
 
 def _email(action: ActionReader) -> Iterator[Words]:
     others = [word for name, option in (("cc", "-c"), ("bcc", "-b")) for word in _option(action, name, option)]
-    yield ["mail", "-s", action.one("subject"), *others, action.one("to"), INPUT, action.one("body")]
+    yield ["mail", "-s", action.one("subject"), *others, Operand(action.one("to")), INPUT, action.one("body")]
 
 
 def _each(option: str, values: Words) -> Words:
@@ -127,7 +146,7 @@ def file_steps(parent: Element, words: Callable[[str], str]) -> Iterator[Words]:
     """Yield a command for each step of `<fs>` or `<prepare>`; `words` translates their texts."""
 
     def said(name: str) -> str:
-        return words(step.attributes.get(name, ""))
+        return Operand(words(step.attributes.get(name, "")))
 
     for step in parent.children:
         if step.name in _STEPS:
