@@ -15,8 +15,10 @@ from warrener.housekeeping.archive import Archive
 from warrener.ids import RunId, new_run_id
 from warrener.settings import Settings
 from warrener.store import Changes
-from warrener.store.runs import DefinitionRow, RunFilter, RunRow
+from warrener.store.runs import RunFilter, RunRow
 from warrener.stores import open_store
+from warrener.workflows.definition import Definition
+from warrener.workflows.submission import definition_row
 from warrener_services.cli.__main__ import app
 
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)
@@ -26,14 +28,14 @@ async def archive_runs(settings: Settings) -> list[RunId]:
     """Archive two runs that were cancelled before they had tasks, and drop them."""
     store = open_store(settings.store_url)
     await store.migrate(shards=4)
+    definition = definition_row(Definition.parse({"workflow": "w", "tasks": {"a": {"job": {"argv": ["true"]}}}}), NOW)
     runs = [
         RunRow(
-            new_run_id(NOW, 1, Random(n)), 1, "me", f"k{n}", f"w{n}", "d", "{}", None, None, "cancelled", NOW,
-            finished_at=NOW + timedelta(days=n),
+            new_run_id(NOW, 1, Random(n)), 1, "me", f"k{n}", f"w{n}", definition.digest, "{}", None, None,
+            "cancelled", NOW, finished_at=NOW + timedelta(days=n),
         )
         for n in range(2)
     ]  # fmt: skip
-    definition = DefinitionRow("d", "w", "1", '{"tasks": {}}', NOW)
     await store.apply(lambda _: (None, Changes(definitions=[definition], new_runs=runs)))
     before = NOW + timedelta(days=9)
     rows = await store.read(lambda tx: tx.past.find(1, before, 500))
@@ -74,5 +76,7 @@ def test_runs_come_back_and_go_elsewhere(tmp_path: Path, monkeypatch: pytest.Mon
     assert asyncio.run(runs_in(there)) == {second}
     again = CliRunner().invoke(app, ["archive", "import", "-"], input=exported.encode("utf-8-sig"))
     assert again.output.startswith("Back in the store: 0. There already: 1.")
+    forged = CliRunner().invoke(app, ["archive", "import", "-"], input=exported.replace('\\"true', '\\"id'))
+    assert "does not match its digest" in forged.output
     nested = CliRunner().invoke(app, ["archive", "import", "-"], input="[" * 100_000)
     assert "cannot be read as lines of JSON" in str(nested.exception)

@@ -3,6 +3,7 @@
 site.py           the folders of a site
 cache.py          copies of files by their digests, between two water marks
 regular.py        opening a file whose name may lead to a FIFO, a link or a device
+bounded.py        reading a user's file or stream up to a limit
 folder.py         files that name one another, all below one folder
 descriptors.py    locks that no forked process keeps
 gzip_members.py   compressed files that may be damaged in part

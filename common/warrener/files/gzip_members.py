@@ -15,6 +15,8 @@ from typing import BinaryIO, NamedTuple
 _HEADER = b"\x1f\x8b\x08"
 _GZIP = 16 + zlib.MAX_WBITS
 _PIECE_BYTES = 1 << 14
+_MAX_CONTENT_BYTES = 1 << 30
+"""A member that expands to more counts as damaged: a small file could otherwise fill the memory."""
 
 
 class GzipMember(NamedTuple):
@@ -62,12 +64,14 @@ def _member_at(file: BinaryIO, begin: int) -> GzipMember | None:
     file.seek(begin)
     member = zlib.decompressobj(_GZIP)
     content: list[bytes] = []
-    end = begin
+    end, size_bytes = begin, 0
     while piece := file.read(_PIECE_BYTES):
         end += len(piece)
         try:
             content.append(member.decompress(piece))
         except zlib.error:
+            return None
+        if (size_bytes := size_bytes + len(content[-1])) > _MAX_CONTENT_BYTES:
             return None
         if member.eof:
             return GzipMember(begin, end - len(member.unused_data), b"".join(content))

@@ -14,22 +14,34 @@ import gzip
 import itertools
 import json
 import os
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from io import FileIO
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
+from warrener.errors import InvalidWorkflow, Refused, in_short
+from warrener.files.bounded import MAX_INPUT_BYTES, read_lines
 from warrener.files.gzip_members import whole_members, whole_until
 from warrener.files.regular import disk_time_s
-from warrener.ids import RunId
+from warrener.ids import RunId, is_name, is_project_name, is_run_id
+from warrener.kinds import Kind
 from warrener.store.past import PastRow
+from warrener.values.instants import EARLIEST
+from warrener.values.problems import not_json
+from warrener.workflows.definition import Definition
+from warrener.workflows.fields.policy import policy_of
+from warrener.workflows.submission import definition_row
 
 _SUFFIX = ".jsonl.gz"
 _FULL_BYTES = 1 << 28
 """A file of this size gets no more rows; a new one follows."""
+MAX_EXPORT_BYTES = 1 << 30
+"""The largest export that is imported at once: all of its rows are kept in memory."""
+_MAX_ROW_BYTES = 3 * MAX_INPUT_BYTES
+"""The largest row has a definition, whose text is escaped again."""
 _FILES_KNOWN = 64
 _PIECE_BYTES = 1 << 20
 
@@ -199,6 +211,85 @@ def _definitions(
 ) -> list[Mapping[str, Any]]:
     digests = {row.get("digest") for row in rows if row["table"] == "runs"}
     return [definitions[digest] for digest in digests if digest in definitions]
+
+
+def read_export(stream: IO[bytes], name: str) -> list[Mapping[str, Any]]:
+    """Read the rows that `warrener archive export` has written.
+
+    Raises:
+        Refused: A line is not a row, or the input is too large to be imported at once.
+        OSError: The stream cannot be read, or a line is too long.
+    """
+    rows, size_bytes = list[Mapping[str, Any]](), 0
+    for line in read_lines(stream, _MAX_ROW_BYTES):
+        if (size_bytes := size_bytes + len(line)) > MAX_EXPORT_BYTES:
+            says = "export fewer runs at a time, with --since and --until"
+            raise Refused(f"{name} is longer than the limit of {MAX_EXPORT_BYTES:,} bytes; {says}")
+        if line.strip():
+            try:
+                row = json.loads(line)
+            except (ValueError, RecursionError) as error:
+                raise Refused(f"{name} cannot be read as lines of JSON: {error}") from error
+            is_row = isinstance(row, dict) and isinstance(row.get("table"), str)
+            if not is_row or any(isinstance(value, list | dict) for value in row.values()):
+                raise Refused(f"{name} has lines that `warrener archive export` did not write")
+            rows.append(row)
+    return rows
+
+
+def verified(run: str, rows: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+    """Check the rows of an archived run as input from a stranger.
+
+    Definitions are shared by digest between all runs, so each one passes the checks of a submission, and its row is
+    rebuilt from its text. The store checks the types of the columns, and how the rows relate to what it already has.
+
+    Returns:
+        The rows to give to the store.
+
+    Raises:
+        Refused: A row is not one that Warrener could have written.
+    """
+    found: list[Mapping[str, Any]] = []
+    for row in rows:
+        try:
+            found.append(_CHECKS.get(row["table"], dict)(row))
+        except (InvalidWorkflow, ValueError, TypeError, KeyError, RecursionError) as error:
+            raise Refused(f"run {run[:40]} has an invalid row in {row['table']}: {in_short(error)}") from error
+    return found
+
+
+def _verified_definition(row: Mapping[str, Any]) -> Mapping[str, Any]:
+    definition = Definition.parse(json.loads(row["definition"]), converts=False)
+    if definition.digest != row["digest"]:
+        raise ValueError("the definition does not match its digest")
+    kept = definition_row(definition, EARLIEST)
+    return {**row, "name": kept.name, "version": kept.version, "definition": kept.definition, "pack": kept.pack}
+
+
+def _verified_run(row: Mapping[str, Any]) -> Mapping[str, Any]:
+    if not is_run_id(row["id"]) or not is_name(row["owner"]) or not is_project_name(row["project"]):
+        raise ValueError("its id, owner or project is not valid")
+    params = json.loads(row["params"])
+    if not isinstance(params, dict) or any(not_json(params)):
+        raise ValueError("its parameters are not a JSON object")
+    return row
+
+
+def _verified_task(row: Mapping[str, Any]) -> Mapping[str, Any]:
+    policy_of(row["policy"])
+    Kind(row["kind"])
+    if not isinstance(json.loads(row["section"]), dict):  # a worker validates its fields, as it always does
+        raise TypeError("its section is not a JSON object")
+    if row.get("output") is not None:
+        json.loads(row["output"])
+    return row
+
+
+_CHECKS: Mapping[str, Callable[[Mapping[str, Any]], Mapping[str, Any]]] = {
+    "workflows": _verified_definition,
+    "runs": _verified_run,
+    "tasks": _verified_task,
+}
 
 
 def copy_archive(source: Path, target: Path) -> None:

@@ -85,7 +85,7 @@ async def test_a_scheduler_that_knows_no_change_numbers_goes_on_writing(store: S
 @pytest.mark.parametrize("url", ["sqlite", POSTGRESQL], indirect=True)
 async def test_a_backup_and_the_archive_each_begin_an_era(store: Store) -> None:
     run = run_row(state="failed", tasks=1, finished_at=NOW - DAY)
-    definition, task = DefinitionRow("d", "w", "1", "{}", NOW), task_row(run.id, state=State.FAILED)
+    definition, task = DefinitionRow("d", "w", "1", "{}", NOW), task_row(run.id, state=State.FAILED, owner=run.owner)
     await write(store, definitions=[definition], new_runs=[run], new_tasks=[task])
     seen = [await store.read(lambda tx: tx.tasks.last_change(run.id))]
     restored = insert(incarnations).values(number=1, last_run=run.id, at=NOW)

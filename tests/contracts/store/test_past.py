@@ -32,7 +32,7 @@ async def add_over(store: Store, key: str, days: int, tasks: int = 3, **more: An
     changes = Changes(
         definitions=[DefinitionRow("d", "w", "1", '{"tasks": {}}', NOW)],
         new_runs=[run],
-        new_tasks=[task_row(run.id, n, state=State.FAILED, shard=run.shard) for n in numbers],
+        new_tasks=[task_row(run.id, n, state=State.FAILED, shard=run.shard, owner=run.owner) for n in numbers],
         needs=[(run.id, 0, n, None) for n in numbers[1:]],
         attempts=[AttemptRow(run.id, n, 1, "retry", "w", NOW, None, NOW) for n in numbers],
         usage=[UsageRow(run.id, n, 1, "{}") for n in numbers],

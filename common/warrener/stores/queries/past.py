@@ -16,6 +16,7 @@ from sqlalchemy import (
     bindparam,
     delete,
     exists,
+    func,
     select,
     text,
     tuple_,
@@ -54,6 +55,7 @@ from warrener.stores.tables import (
     waits,
     workflows,
 )
+from warrener.values.bounds import storable
 
 _PARTS = (tasks, needs, maps, items, attempts, usage, deaths, strays, interventions, logs, marks, waits)
 """The tables with rows of a run, in the order of dropping. Tasks go first: a run that lacks some cannot be retried."""
@@ -70,6 +72,14 @@ _FIRE_OF_RUN = update(fires).where(
 )
 
 _TABLES = {table.name: table for table in (*_PARTS, runs)}
+_ARCHIVED = {workflows.name: workflows, **_TABLES}
+_SAME_RUN = ("owner", "project", "key", "digest", "state", "tasks", "finished_at")
+_AT_REST: Mapping[str, Mapping[str, Any]] = {
+    tasks.name: {"due_at": None},
+    maps.name: {"is_open": False},
+    waits.name: {"is_open": False, "due_at": None},
+}
+"""The values that keep a scheduler from acting on the rows of a finished run."""
 
 
 class SqlPast:
@@ -139,13 +149,15 @@ class SqlPast:
         by_table = _by_table(run, rows)
         (own,) = by_table[runs.name]
         self._check(run, own, by_table[tasks.name])
-        state = self._connection.scalar(select(runs.c.state).where(runs.c.id == run).with_for_update())
-        known = state is not None
-        if known and state not in FINAL:
-            return False  # the run was retried, and goes on
+        stored = self._connection.execute(select(runs).where(runs.c.id == run).with_for_update()).mappings().first()
+        known = stored is not None
+        if stored is not None and any(stored[name] != own[name] for name in _SAME_RUN):
+            return False  # the run was retried or changed since, or these rows only claim its id
         own["brought_back_at"] = now
         if known:  # else the run would go on leaving
             self._connection.execute(update(runs).where(runs.c.id == run).values(brought_back_at=now))
+            if self._count_tasks(run) == own["tasks"]:
+                return False  # tasks are dropped first, so nothing is missing
         written = 0
         for table in (workflows, *_PARTS, runs):
             given = by_table[table.name]
@@ -153,7 +165,12 @@ class SqlPast:
                 given = [] if known else [{name: row[name] for name in row if name != "id"} for row in given]
             if given:
                 written += self._insert(table, given)
+        if self._count_tasks(run) != own["tasks"]:
+            raise Refused(f"the tasks of run {run} in the archive do not match those in the database")
         return written > 0
+
+    def _count_tasks(self, run: RunId) -> int:
+        return self._connection.scalar(select(func.count()).select_from(tasks).where(tasks.c.run == run)) or 0
 
     def _check(self, run: RunId, own: Mapping[str, Any], its_tasks: Sequence[Mapping[str, Any]]) -> None:
         if (
@@ -169,6 +186,11 @@ class SqlPast:
             or self._connection.scalar(select(shards.c.shard).where(shards.c.shard == own["shard"])) is None
         ):
             raise Refused(f"run {run} belongs to shard {own['shard']}, which this deployment does not have")
+        parent = self._connection.execute(select(runs).where(runs.c.id == own["parent"])).mappings().first()
+        if parent is not None and (parent["owner"], parent["project"]) != (own["owner"], own["project"]):
+            raise Refused(f"run {run} claims to be part of run {own['parent']}, which has another owner or project")
+        if parent is not None and parent["state"] not in FINAL:  # its task would take the result from this run
+            raise Refused(f"run {run} is part of run {own['parent']}; import it when that run has ended")
         same = and_(*(runs.c[name] == own[name] for name in RunKey._fields))
         other = self._connection.scalar(select(runs.c.id).where(same, runs.c.id != run))
         if other is not None:
@@ -248,14 +270,31 @@ def _by_table(run: RunId, rows: Sequence[Mapping[str, Any]]) -> dict[str, list[d
     """Return archived rows in the form of the store; raises Refused unless they are those of a run."""
     found: dict[str, list[dict[str, Any]]] = {table.name: [] for table in (workflows, *_PARTS, runs)}
     for row in rows:
-        table = _TABLES.get(str(row.get("table")), workflows)
+        if (table := _ARCHIVED.get(str(row.get("table")))) is None:
+            raise Refused(f"run {run} has a row of an unknown table in the archive: {str(row.get('table'))[:40]!r}")
         try:
             found[table.name].append({column.name: _value(column, row.get(column.name)) for column in table.columns})
         except (TypeError, ValueError) as error:
             raise Refused(f"run {run} has a damaged row in the archive, of {table.name}: {error}") from error
     if [row["id"] for row in found[runs.name]] != [run] or not found[workflows.name]:
         raise Refused(f"the archive has only a part of run {run}")
+    (own,) = found[runs.name]
+    for name, its_rows in found.items():
+        for row in its_rows:
+            row.update(_AT_REST.get(name, {}))
+            if not _belongs_to(own, name, row):
+                raise Refused(f"run {run} has a row in the archive, of {name}, that belongs to another run")
     return found
+
+
+def _belongs_to(run: Mapping[str, Any], table: str, row: Mapping[str, Any]) -> bool:
+    """Return whether a row agrees with its run in all the columns that they have in common."""
+    if table == workflows.name:
+        return bool(row["digest"] == run["digest"])
+    if table == waits.name and not row["name"].startswith(f"{run['id']}/"):
+        return False
+    shared = {"run": run["id"], "shard": run["shard"], "project": run["project"], "owner": run["owner"]}
+    return all(row.get(name) in (None, value) for name, value in shared.items())
 
 
 def _value(column: Column[Any], value: Any) -> Any:
@@ -269,6 +308,10 @@ def _value(column: Column[Any], value: Any) -> Any:
         wanted = column.type.python_type
         if not isinstance(value, (int, float) if wanted is float else wanted):
             raise TypeError(f"{column.name} is no {wanted.__name__}")
+        if isinstance(value, int | float) and not abs(value) < 2**63:
+            raise ValueError(f"{column.name} is out of range")
+        if isinstance(value, str) and storable(value) != value:
+            raise ValueError(f"{column.name} has characters that a database cannot store")
         return value
     moment = datetime.fromisoformat(value)
     if moment.tzinfo is None:

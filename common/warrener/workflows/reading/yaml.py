@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 import yaml
 
 from warrener.errors import InvalidWorkflow
+from warrener.files.bounded import read_text
 from warrener.files.folder import Folder
 from warrener.values.problems import MAX_DEPTH, Path, Problem, in_order, join, sentences
 from warrener.workflows.definition import Definition
@@ -81,7 +82,7 @@ def read_workflow(
 def file_text(path: FilePath, name: str) -> str:
     """Return the text of a file; raises InvalidWorkflow."""
     try:
-        return path.read_text(encoding="utf-8-sig")
+        return read_text(path)
     except OSError as error:
         if "\n" in name:
             several = "a text is the name of a file, and this one has several lines"

@@ -29,6 +29,7 @@ _DEFER = """\
   curl --json '{"output": 0.98}' GATEWAY/callbacks/TOKEN
 """
 _AT_ONCE, _CHARACTERS_AT_ONCE = 500, 100_000
+_MAX_LINE_BYTES = 1024 * 1024
 _FATES = {
     "taken": "The answer is taken.",
     "double": "It was answered before; this answer is ignored.",
@@ -56,9 +57,7 @@ def ingest(
     stored = 0
     try:
         with Client() as client:
-            for some in _batches(
-                iter(events) if events else (line.decode(errors="replace").strip() for line in sys.stdin.buffer)
-            ):
+            for some in _batches(iter(events) if events else _stdin_lines()):
                 stored += len(client.ingest(source, some).offsets)
     finally:
         tell(
@@ -66,6 +65,16 @@ def ingest(
             f"Events stored: {stored:,}." + f" `warrener sources history {source}` shows their fate." * bool(stored),
             as_json=as_json,
         )
+
+
+def _stdin_lines() -> Iterator[str]:
+    from warrener.files.bounded import read_lines
+
+    try:
+        for line in read_lines(sys.stdin.buffer, _MAX_LINE_BYTES):
+            yield line.decode(errors="replace").strip()
+    except OSError as error:
+        raise Refused(f"stdin: cannot be read: {error.strerror}; write one event on each line") from error
 
 
 def _batches(lines: Iterator[str]) -> Iterator[list[str]]:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from warrener.client.packs import Luggage, luggage_of
 from warrener.errors import InvalidWorkflow, Refused
+from warrener.files.bounded import read_text
 from warrener.rules.retries import read_duration
 from warrener.values.instants import in_utc
 from warrener.values.json_text import Json
@@ -54,7 +55,7 @@ def stdin_text() -> str:
     if sys.stdin is None:
         raise InvalidWorkflow(["stdin: cannot be read: it is closed"])
     try:
-        return sys.stdin.buffer.read().decode("utf-8-sig")
+        return read_text(sys.stdin.buffer)
     except OSError as error:
         raise InvalidWorkflow([f"stdin: cannot be read: {error.strerror}"]) from error
     except UnicodeDecodeError as error:
@@ -132,7 +133,7 @@ def read_mapping(file: str, named: str | None = None, *, is_json: bool = False) 
     """
     named = named or file
     try:
-        text = stdin_text() if file == "-" else Path(file).read_text(encoding="utf-8-sig")
+        text = stdin_text() if file == "-" else read_text(Path(file))
     except (OSError, UnicodeDecodeError) as error:
         reason = error.strerror if isinstance(error, OSError) else "it is no text in UTF-8"
         raise Refused(f"{named}: cannot be read: {reason}") from error

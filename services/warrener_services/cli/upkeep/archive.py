@@ -159,19 +159,18 @@ def import_(
     as_json: AsJson = False,
 ) -> None:
     """Bring exported runs into the store of this deployment."""
-    import json
+    import sys
 
     from warrener.errors import Refused
-    from warrener.housekeeping.archive import gathered
-    from warrener_services.cli.runs.arguments import stdin_text
+    from warrener.housekeeping.archive import gathered, read_export
 
+    if str(file) == "-" and sys.stdin is None:
+        raise Refused("stdin: cannot be read: it is closed")
     try:
-        text = stdin_text() if str(file) == "-" else file.read_text(encoding="utf-8-sig")
-        rows = [json.loads(line) for line in text.split("\n") if line.strip()]
-    except (OSError, ValueError, RecursionError) as error:
-        raise Refused(f"{file} cannot be read as lines of JSON: {error}") from error
-    if not all(isinstance(row, dict) and isinstance(row.get("table"), str) for row in rows):
-        raise Refused(f"{file} has lines that `warrener archive export` did not write")
+        with sys.stdin.buffer if str(file) == "-" else file.open("rb") as stream:
+            rows = read_export(stream, str(file))
+    except OSError as error:
+        raise Refused(f"{file} cannot be read as lines of JSON: {error.strerror}") from error
     _bring_back(gathered(rows).items(), as_json=as_json)
 
 
@@ -235,7 +234,9 @@ def _bring_back(runs: Iterable[tuple[str, Sequence[Mapping[str, Any]]]], *, as_j
 
 
 def _write(run: RunId, rows: Sequence[Mapping[str, Any]], now: datetime, tx: Transaction) -> bool:
-    return tx.past.bring_back(run, rows, now)
+    from warrener.housekeeping.archive import verified
+
+    return tx.past.bring_back(run, verified(run, rows), now)
 
 
 def _tell_damages(damages: Sequence[Damage]) -> None:
