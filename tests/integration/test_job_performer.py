@@ -92,7 +92,7 @@ async def test_no_file_of_a_job_outgrows_its_disk(worker):
 async def test_a_job_says_how_far_it_is_without_its_secrets(worker):
     worker.hide("token", "sesame-open")
     script = f"echo 40% first >> $WARRENER_PROGRESS; {WAIT_FOR_GO}; echo 3/4 $TOKEN >> $WARRENER_PROGRESS"
-    assignment = worker.assignment(script, env={"TOKEN": "secret://token"})
+    assignment = worker.assignment(script, secrets={"TOKEN": "secret://token"})
     performing = asyncio.create_task(worker.performer.perform(assignment))
     await until(lambda: assignment.progress is not None)
     assert (assignment.progress.share, assignment.progress.words) == (0.4, "first")
@@ -176,15 +176,15 @@ async def test_secrets_do_not_come_out(worker):
         'echo "it is $P"; echo "$P" >&2; printf \'{"p": "%s"}\' "$P" > "$WARRENER_OUTPUT"; '
         'printf %s "$P" | cut -c1-6 | tr -d "\\n"; sleep 0.4; printf %s "$P" | cut -c7-; exit $CODE'
     )
-    env = {"P": "secret://db", "CODE": "0"}
-    assert await worker.performer.perform(worker.assignment(script, env=env)) == {"p": "***"}
-    failed = await worker.failure(worker.assignment(script, env=env | {"CODE": "1"}, attempt=2))
+    secrets = {"P": "secret://db"}
+    assert await worker.performer.perform(worker.assignment(script, secrets=secrets, env={"CODE": "0"})) == {"p": "***"}
+    failed = await worker.failure(worker.assignment(script, secrets=secrets, env={"CODE": "1"}, attempt=2))
     assert "canary" not in str(failed) + str(worker.said)
     assert "it is ***" in worker.said["stdout"]
 
 
 async def test_a_missing_secret_is_refused_before_anything_runs(worker):
-    failed = await worker.failure(worker.assignment("touch ran", env={"P": "secret://none"}))
+    failed = await worker.failure(worker.assignment("touch ran", secrets={"P": "secret://none"}))
     assert failed.cause is Cause.REFUSED
     assert "the secret 'none'" in str(failed)
     assert not worker.site.attempts.exists()
@@ -332,7 +332,7 @@ class TestRecovered:
 
     async def test_a_job_that_cannot_be_joined_is_stopped(self, worker):
         worker.hide("db", "canary-7261")
-        await worker.leave("sleep 300", env={"P": "secret://db"})
+        await worker.leave("sleep 300", secrets={"P": "secret://db"})
         (worker.secrets / "db").unlink()
         next_life = worker.again()
         (left,) = await next_life.performer.recover()

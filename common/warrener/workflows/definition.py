@@ -56,6 +56,7 @@ from warrener.workflows.planning import (
 )
 from warrener.workflows.recent import Recent
 from warrener.workflows.run_limits import concurrency_key, with_limits
+from warrener.workflows.secrets import secrets_set_by_data, separate_secrets
 from warrener.workflows.templates.filters import Effort, TemplateProblem, check_cpu_limit
 from warrener.workflows.templates.templates import (
     RUN_FIELDS,
@@ -371,10 +372,14 @@ def _parse_tasks(
     ]
     problems.extend(circle_among(workflow.tasks, edges))
     for task in workflow.tasks:
-        if task.kind is Kind.WORKFLOW:
+        if task.kind is Kind.JOB:
+            problems.extend(separate_secrets(task.section, workflow.params, task.path))
+        elif task.kind is Kind.WORKFLOW:
             problems.extend(_wrong_child(task, children, inner))
             if (child := children.get(task.section["name"])) is not None:
                 task.section["digest"] = child.digest
+                given, path = task.section["params"], (*task.place, "params")
+                problems.extend(secrets_set_by_data(given, child.params, path, workflow.params))
     if not problems:
         ways = ways_of(workflow.tasks, edges, problems)
         problems.extend(cached_with_cleanup(workflow.tasks, {name for name, one in children.items() if one.uses_cache}))

@@ -29,6 +29,7 @@ from warrener.messages.wire import DigestText
 from warrener.rules.retries import PositiveDuration
 from warrener.target import AFTER_S
 from warrener.values.json_text import Json
+from warrener.values.secrets import SecretReference
 from warrener.values.shell import script_command
 from warrener.workflows.resources import AskedResources, Options
 
@@ -67,6 +68,8 @@ _REQUIREMENT = re.compile(
     """,
     re.VERBOSE | re.ASCII,
 )
+_HIDDEN_OPTION = re.compile(r"[\x00-\x08\n-\x1f\x85\u2028\u2029]|\s-|\\\Z")
+"""What pip would read as an option in a requirements file: another line, a word with a dash, or a continued line."""
 _PYTHONS = range(7, 31)
 _SCHEME = re.compile(r"[a-z][a-z0-9+.-]*:")
 _FUNCTION = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?(?:\.[A-Za-z_][A-Za-z0-9_]{0,127}){1,8}")
@@ -130,7 +133,7 @@ class Section(BaseModel):
 def _requirement(value: str, info: ValidationInfo) -> str:
     if _unknown(info, value):
         return value
-    if not value.strip() or value.strip().startswith("-") or "\n" in value:
+    if not value.strip() or value.strip().startswith("-") or _HIDDEN_OPTION.search(value.strip()):
         raise ValueError(f"{value[:80]!r} is not a requirement such as numpy==2.1.3; options do not belong here")
     if not _REQUIREMENT.fullmatch(value.strip()):
         raise ValueError(f"{value[:80]!r} is not a requirement such as numpy==2.1.3")
@@ -320,7 +323,7 @@ class SetupSection(Section):
 class JobSection(Section):
     """A command to run in the run's folder.
 
-    `shell` becomes the `argv` that runs the script. Values of `env` such as `secret://name` are fetched at launch.
+    `shell` becomes the `argv` that runs the script.
     `files` are written into the run's folder before the command starts. In a workflow, `environment` names an
     env task; in an order it is that task's output. A workflow may name a `program` of the targets file instead of a
     command; an order has its `argv`, and the `setup` that the file says.
@@ -332,6 +335,9 @@ class JobSection(Section):
     args: tuple[ProcessText, ...] = Field(default=(), max_length=10_000)
     """The arguments of `program`."""
     env: dict[EnvName, ProcessText] = Field(default_factory=dict)
+    """Plain values. A worker never resolves them, whatever they look like."""
+    secrets: dict[EnvName, SecretReference] = Field(default_factory=dict)
+    """The variables that the worker reads from its secrets. A workflow writes them in `env`; see `secrets.py`."""
     environment: BuiltEnvironment | None = None
     files: dict[RelativePath, str] = Field(default_factory=dict)
     before: BeforeSection | None = None

@@ -12,7 +12,6 @@ from warrener.files.secrets import fetch
 from warrener.messages.orders import Order
 from warrener.target import After, Before, Checkpoint, Job
 from warrener.targets.job_files import CHECKPOINT
-from warrener.values.secrets import REFERENCE
 from warrener.workflows.sections import JobSection
 
 from .setup import behind
@@ -31,8 +30,7 @@ def clean_surroundings() -> dict[str, str]:
 
 def make_job(order: Order, section: JobSection, folder: Path, base: Mapping[str, str], secrets: Path) -> Job:
     """Put the job together; raises TaskFailed(REFUSED) if a secret is missing."""
-    plain = {name: value for name, value in section.env.items() if not value.startswith(REFERENCE)}
-    env = {**base, **plain}
+    env = {**base, **section.env}
     if section.environment is not None:
         home = section.environment.path
         env |= {"VIRTUAL_ENV": home, "PATH": f"{home}/bin:{env['PATH']}"}
@@ -44,14 +42,14 @@ def make_job(order: Order, section: JobSection, folder: Path, base: Mapping[str,
         own["WARRENER_LAST_PROGRESS"] = order.progress
     if section.checkpoint is not None:
         own[CHECKPOINT] = str(folder / CHECKPOINTS / str(order.n) / str(order.first_attempt))
-    secret = section.env.keys() - plain.keys() - own.keys() - {"WARRENER_OUTPUT", "WARRENER_PROGRESS"}
+    secret = section.secrets.keys() - own.keys() - {"WARRENER_OUTPUT", "WARRENER_PROGRESS"}
     return Job(
         argv=behind(section.setup, section.argv),
         folder=folder,
         files=section.files,
         directories=_output_directories(section.outputs),
         env=env | own,
-        secrets={name: fetch(section.env[name], secrets) for name in sorted(secret)},
+        secrets={name: fetch(section.secrets[name], secrets) for name in sorted(secret)},
         timeout_s=order.timeout_s,
         before=Before(behind(section.setup, section.before.argv), section.before.skip_exit) if section.before else None,
         after=_after(section),

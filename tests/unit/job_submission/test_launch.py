@@ -63,15 +63,16 @@ def test_an_environment_comes_first_on_the_path(tmp_path):
 def test_secrets_are_apart_from_the_rest(tmp_path):
     (tmp_path / "db").touch(0o600)
     (tmp_path / "db").write_text("canary")
-    job = job_of(tmp_path, env={"PASSWORD": "secret://db"})
+    job = job_of(tmp_path, secrets={"PASSWORD": "secret://db"}, env={"TITLE": "secret://db"})
     assert job.secrets == {"PASSWORD": "canary"}
     assert "PASSWORD" not in job.env
+    assert job.env["TITLE"] == "secret://db"
 
 
 def test_a_secret_does_not_replace_what_warrener_says(tmp_path):
     (tmp_path / "db").touch(0o600)
     (tmp_path / "db").write_text("canary")
-    job = job_of(tmp_path, env={"WARRENER_RUN": "secret://db"})
+    job = job_of(tmp_path, secrets={"WARRENER_RUN": "secret://db"})
     assert job.env["WARRENER_RUN"] == "0123456789abcdef"
     assert job.secrets == {}
 

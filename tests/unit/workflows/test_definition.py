@@ -127,7 +127,8 @@ def test_workers_read_the_bodies_with_the_same_models():
     assert JobSection.model_validate(shell.section).argv[0] == "bash"
     job = JobSection.model_validate(with_outputs(plot.section, {"python": BUILT}))
     assert job.argv == ("python", "plot.py", "--year", "2012")
-    assert job.env == {"KEY": "Rain", "TOKEN": "secret://name", "N": "3", "DEBUG": "true"}
+    assert job.env == {"KEY": "Rain", "N": "3", "DEBUG": "true"}
+    assert job.secrets == {"TOKEN": "secret://name"}
     assert job.files == {"plot.py": "print(f'{{1}}')"}
     assert job.environment is not None
     assert job.environment.python == "/e/bin/python"

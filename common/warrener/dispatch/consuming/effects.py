@@ -31,6 +31,7 @@ from warrener.workflows.data.filling import placed, product_of, text_of
 from warrener.workflows.definition import Definition
 from warrener.workflows.scheduling_file.door import OpenRuns
 from warrener.workflows.scheduling_file.scheduling import InForce, in_force
+from warrener.workflows.secrets import secrets_set_by_data
 from warrener.workflows.submission import Planner
 from warrener.workflows.templates.filters import Budget
 from warrener.workflows.templates.templates import compile_template, render
@@ -149,6 +150,9 @@ class ConsumerEffects:
                 Cause.REFUSED, f"map.run: no workflow {self._map['run']} is deployed; deploy it, and replay"
             )
         owner, definition = self._deployed
+        # A source is applied separately from the workflow, so only now are the types of the parameters known.
+        if problems := [*secrets_set_by_data(self._map["params"], definition.params, ("map", "params"))]:
+            raise InvalidWorkflow(sentences(problems))
         planner = Planner(definition, len(self.runs))
         try:
             run = planner.run(

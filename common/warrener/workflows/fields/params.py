@@ -269,19 +269,3 @@ _FORMS: dict[ParamType | None, Callable[[str], str | None]] = {
     "url": _url_fault,
     "secret": _secret_fault,
 }
-_ALONE = re.compile(r"\s*\{\{[^{}]*\}\}\s*")
-
-
-def misplaced_secrets(asked: frozenset[str], path: Path, text: str, params: Mapping[str, Param]) -> list[Problem]:
-    """Return the secrets that a template names where no worker would read them: a job's `env` is the one place."""
-    if path[2:4] == ("job", "env") and _ALONE.fullmatch(text):
-        return []
-    return [
-        Problem(
-            path,
-            f"params.{name} is a secret, which is read for a job's env alone: write env: {{NAME: "
-            f'"{{{{ params.{name} }}}}"}}, with nothing beside it, and the job finds it in $NAME',
-        )
-        for name in sorted(asked)
-        if name in params and params[name].type == "secret"
-    ]

@@ -40,6 +40,9 @@ class SectionReader:
         if kind is Kind.JOB and "setup" in section:
             self.problems.append(Problem((*path, "setup"), "only the targets file says that; see `warrener targets`"))
             return None
+        if kind is Kind.JOB and "secrets" in section:
+            self.problems.append(Problem((*path, "secrets"), "name a secret in env, as in env: {KEY: secret://NAME}"))
+            return None
         if kind is Kind.JOB and "code" in section:
             self.problems.append(Problem((*path, "code"), "all jobs share their code; submit it with --folder"))
             return None

@@ -10,11 +10,12 @@ from warrener.values.json_text import Json
 from warrener.values.problems import ENOUGH, Path, Problem, printable
 from warrener.workflows.data.reading import texts_of
 from warrener.workflows.fields import workflow as fields
-from warrener.workflows.fields.params import Param, misplaced_secrets, param_problems
+from warrener.workflows.fields.params import Param, param_problems
 from warrener.workflows.fields.repeat import FIRST
 from warrener.workflows.fields.task_fields import WrittenTask
 from warrener.workflows.graph.branches import Edges, unknown_case
 from warrener.workflows.graph.circles import find_circle, shown_circle
+from warrener.workflows.secrets import misplaced_secrets
 from warrener.workflows.sections import LITERAL_FIELDS
 from warrener.workflows.templates.expressions import unknown_name
 from warrener.workflows.templates.filters import TemplateProblem

@@ -10,6 +10,7 @@ from warrener.values.json_text import Json
 from warrener.values.problems import meant, show
 from warrener.workflows.children import called_by
 from warrener.workflows.fields.workflow import MAX_ADDING
+from warrener.workflows.secrets import references_in
 
 _ADDED = frozenset({"workflow", "description", "tasks", "workflows"})
 _MOST_NEEDS = 1_000_000
@@ -61,6 +62,9 @@ def with_added(definition: Mapping[str, Any], parent: str, more: Json) -> dict[s
     """
     if not isinstance(more, dict) or not isinstance(more.get("tasks"), dict):
         raise InvalidWorkflow([f"expected {{tasks: …}}, got {show(more)}"])
+    if (named := references_in(more)) and (new := named - references_in(definition)):
+        says = f"added tasks can only use secrets that the workflow itself names, and it does not name {min(new)}"
+        raise InvalidWorkflow([f"tasks: {says}; declare a parameter of type secret, and use that in the added task"])
     added = {name: _behind(task, parent) for name, task in more["tasks"].items()}
     before = _replaced(definition, parent, added)
     kept = {name: task for name, task in definition["tasks"].items() if name not in before}

@@ -11,6 +11,7 @@ from warrener.rules.time.schedule import Schedule
 from warrener.values.json_text import Json
 from warrener.values.problems import Path, Problem, not_json, sentences
 from warrener.workflows.fields.params import Param, param_problems
+from warrener.workflows.secrets import secrets_set_by_data
 from warrener.workflows.templates.filters import Budget, Effort, TemplateProblem
 from warrener.workflows.templates.grammar import OPEN
 from warrener.workflows.templates.templates import References, compile_template, render, texts
@@ -37,6 +38,7 @@ def params_at(schedule: Schedule, logical: datetime, work: Effort) -> dict[str, 
 
 def misfit_params(given: Mapping[str, Json], specs: Mapping[str, Param], path: Path) -> Iterator[Problem]:
     """Yield the problems of parameters, whatever their templates will give."""
+    yield from secrets_set_by_data(given, specs, path)
     for name, spec in specs.items():
         if spec.required and name not in given:
             yield Problem(path, f"the parameter {name} is required; give it here, as {name}: VALUE")

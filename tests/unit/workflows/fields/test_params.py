@@ -115,7 +115,7 @@ def test_choices_are_read_as_defaults_are():
 def test_a_secret_goes_into_the_environment_of_a_job_alone():
     right = {"t": {"job": {"argv": ["a"], "env": {"KEY": "{{ params.x }}"}}}}
     (task,) = parse({"type": "secret"}, right).plan({"x": "secret://token"}, run=RUN).tasks
-    assert task.section["env"] == {"KEY": "secret://token"}
+    assert task.section["secrets"] == {"KEY": "secret://token"}
     for wrong in (
         {"argv": ["a", "{{ params.x }}"]},
         {"argv": ["a"], "env": {"KEY": "Bearer {{ params.x }}"}},
