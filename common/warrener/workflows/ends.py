@@ -28,14 +28,13 @@ _A_BYTE = 20
 
 def ends_of(
     tx: Transaction, run: RunId, packed: Mapping[str, Any], fresh: Mapping[TaskRef, TaskRow] = _NO_TASKS,
-    fresh_maps: Mapping[TaskRef, MapRow] = _NO_MAPS, *, work: Effort | None = None,
+    fresh_maps: Mapping[TaskRef, MapRow] = _NO_MAPS, *, work: Effort,
 ) -> Ends:  # fmt: skip
     """Return the ends that a packed section asks for.
 
     `fresh` tasks have ended, and `fresh_maps` have changed, but the store does not know it yet. Raises
     TaskFailed(TEMPLATE) if the outputs of a map are too long together. `work` has the cost afterwards.
     """
-    work = work or Effort()
     numbers = packed["ends"]
     refs = {name: TaskRef(run, n) for name, n in numbers.items()}
     found = tx.tasks.ends([ref for ref in refs.values() if ref not in fresh])

@@ -90,9 +90,7 @@ def _compare_keys(fields: Mapping[str, Json], items: Sequence[Json], context: Ma
             raise TemplateProblem(f"items {first[key]} and {n} have the same key, {show(key)}")
 
 
-def key_of(
-    fields: Mapping[str, Json], n: int, item: Json, context: Mapping[str, Json], work: Effort | None = None
-) -> str:
+def key_of(fields: Mapping[str, Json], n: int, item: Json, context: Mapping[str, Json], work: Effort) -> str:
     """Return the key of an item, by default its place in the list; raises TemplateProblem."""
     if "key" not in fields:
         return str(n)

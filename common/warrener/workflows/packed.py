@@ -101,9 +101,7 @@ def asked_of(section: str) -> dict[str, Json]:
     return fields
 
 
-def is_wanted(
-    packed: Mapping[str, Json], ends: Ends, item: Mapping[str, Json] = _NOTHING, *, work: Effort | None = None
-) -> bool:
+def is_wanted(packed: Mapping[str, Json], ends: Ends, item: Mapping[str, Json] = _NOTHING, *, work: Effort) -> bool:
     """Tell whether the condition of a task, or of one item, holds. Raises TaskFailed(TEMPLATE) if it has no value.
 
     `item`: the item by its name in expressions.
@@ -117,7 +115,7 @@ def is_wanted(
         raise TaskFailed(Cause.TEMPLATE, f"task '{packed['task']}', when: {problem}") from problem
 
 
-def is_done(packed: Mapping[str, Json], ends: Ends, output: Json, *, work: Effort | None = None) -> bool:
+def is_done(packed: Mapping[str, Json], ends: Ends, output: Json, *, work: Effort) -> bool:
     """Tell whether a task with `repeat` is done, by its last output. Raises TaskFailed(TEMPLATE)."""
     until = packed["repeat"]["until"]
     if until is None:
@@ -134,7 +132,7 @@ def cases_of(packed: Mapping[str, Json]) -> list[str]:
     return sorted({*switch["cases"].values(), switch.get("default")} - {None})
 
 
-def chosen_case(packed: Mapping[str, Json], ends: Ends, *, work: Effort | None = None) -> str:
+def chosen_case(packed: Mapping[str, Json], ends: Ends, *, work: Effort) -> str:
     """Return the case that a switch chooses. Raises TaskFailed(TEMPLATE) if there is none, or it cannot be computed."""
     switch, context, budget = packed["template"], context_of(packed, ends), Budget(work=work)
     cases, default, on = switch["cases"], switch.get("default"), switch.get("on")
@@ -156,7 +154,7 @@ def chosen_case(packed: Mapping[str, Json], ends: Ends, *, work: Effort | None =
 
 def rendered(
     packed: Mapping[str, Json], ends: Ends, item: Mapping[str, Json] = _NOTHING, *,
-    attempt: int = 1, changed: Mapping[str, Json] = _NOTHING, work: Effort | None = None,
+    attempt: int = 1, changed: Mapping[str, Json] = _NOTHING, work: Effort,
 ) -> dict[str, Json]:  # fmt: skip
     """Return the body of a task's orders; with `packed["attempt"]`, of one attempt.
 
@@ -194,7 +192,7 @@ def context_of(packed: Mapping[str, Json], ends: Ends, item: Mapping[str, Json] 
 
 def render_section(
     kind: Kind, section: Mapping[str, Json], context: Mapping[str, Json], path: Path, problems: list[Problem], *,
-    work: Effort | None = None, later: bool = False,
+    work: Effort, later: bool = False,
 ) -> dict[str, Json]:  # fmt: skip
     """Fill in the templates of a section. `later`: those with ends of tasks stay as they are."""
     literal, budget = LITERAL_FIELDS[kind], Budget(work=work)

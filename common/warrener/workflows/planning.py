@@ -263,7 +263,7 @@ def _plan_map(  # noqa: PLR0917 - those of every task, and its items
     parts: tuple[Part, ...] = ()
     if when is None and not each.asks.later and not follows and "made_by" not in fields:
         try:
-            items = items_of(fields, known, Budget(MAX_ITEMS_CHARACTERS, work))
+            items = items_of(fields, known, Budget(work, MAX_ITEMS_CHARACTERS))
         except TemplateProblem as problem:
             problems.append(Problem((*place, "for_each"), str(problem)))
             return plan

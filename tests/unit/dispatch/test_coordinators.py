@@ -13,7 +13,7 @@ from warrener.errors import InvalidWorkflow, Refused
 from warrener.files.folder import Folder
 from warrener.workflows.imports.oozie.coordinators.bundles import import_application
 from warrener.workflows.imports.verdicts import Imported
-from warrener.workflows.templates.filters import Budget, TemplateProblem
+from warrener.workflows.templates.filters import Budget, Effort, TemplateProblem
 from warrener.workflows.templates.templates import compile_expression
 
 APACHE = Path(__file__).parents[1] / "workflows/imports/oozie/apache"
@@ -206,7 +206,7 @@ def test_a_bundle_is_paused_and_resumed_as_one(mill: Mill, tmp_path: Path) -> No
 
 def test_days_keep_the_wall_time_and_hours_do_not() -> None:
     def moved(how: str) -> Any:
-        return compile_expression(f"'2026-03-29T10:00Z' | {how}").render({}, Budget())
+        return compile_expression(f"'2026-03-29T10:00Z' | {how}").render({}, Budget(Effort()))
 
     assert moved("shift(-1, 'days', 'Europe/Berlin')") == "2026-03-28T12:00:00+01:00"
     assert moved("shift(-24, 'hours', 'Europe/Berlin')") == "2026-03-28T11:00:00+01:00"

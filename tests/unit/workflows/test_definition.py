@@ -25,6 +25,7 @@ from warrener.workflows.packed import rendered
 from warrener.workflows.planning import RunFacts
 from warrener.workflows.reading.yaml import read_yaml
 from warrener.workflows.sections import CallSection, EnvSection, JobSection, StageSection
+from warrener.workflows.templates.filters import Effort
 
 RUN = RunFacts("0123456789abcdef", "ana", datetime(2026, 11, 21, tzinfo=UTC))
 BUILT = {"path": "/e", "python": "/e/bin/python", "site_packages": "/e/lib", "digest": "d", "reused": True}
@@ -90,7 +91,9 @@ WEATHER = {
 
 def with_outputs(section, outputs):
     """Render a packed section, once the tasks that it asks for have succeeded."""
-    return rendered(section, {name: {"state": "succeeded", "output": value} for name, value in outputs.items()})
+    return rendered(
+        section, {name: {"state": "succeeded", "output": value} for name, value in outputs.items()}, work=Effort()
+    )
 
 
 def test_a_run_of_the_example_is_planned():
@@ -715,7 +718,7 @@ def test_a_section_with_the_attempt_is_kept_and_filled_in_for_each_of_them():
     job = {"argv": ["a", "{{ params.x }}", "{{ attempt + 1 }}"]}
     (task,) = plan({"t": {"job": job}}, {"x": "{{ attempt }}"}, params={"x": ""}).tasks
     assert (task.templated, task.needs) == (True, ())
-    bodies = [rendered(task.section, {}, attempt=attempt) for attempt in (1, 2)]
+    bodies = [rendered(task.section, {}, attempt=attempt, work=Effort()) for attempt in (1, 2)]
     assert [body["argv"] for body in bodies] == [["a", "{{ attempt }}", "2"], ["a", "{{ attempt }}", "3"]]
 
 

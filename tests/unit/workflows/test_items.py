@@ -7,13 +7,15 @@ from typing import Any
 import pytest
 
 from warrener.workflows.items import items_of
-from warrener.workflows.templates.filters import Budget, TemplateProblem
+from warrener.workflows.templates.filters import Budget, Effort, TemplateProblem
 
 DIGITS = list(range(10))
 
 
 def items(**fields: Any) -> list[Any]:
-    return items_of({"as": "item", "max_items": 1_000_000, **fields}, {"params": {"long": [1] * 1_000}}, Budget())
+    return items_of(
+        {"as": "item", "max_items": 1_000_000, **fields}, {"params": {"long": [1] * 1_000}}, Budget(Effort())
+    )
 
 
 @pytest.mark.parametrize(

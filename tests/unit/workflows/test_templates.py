@@ -10,7 +10,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from warrener.workflows.templates.filters import MAX_RENDERED, Budget, TemplateProblem
+from warrener.workflows.templates.filters import MAX_RENDERED, Budget, Effort, TemplateProblem
 from warrener.workflows.templates.templates import MAX_TEMPLATE, References, compile_template, refused_block
 
 CONTEXT = {
@@ -21,7 +21,7 @@ CONTEXT = {
 
 
 def value(text):
-    return compile_template(text).render(CONTEXT, Budget())
+    return compile_template(text).render(CONTEXT, Budget(Effort()))
 
 
 def problem(text):
@@ -199,7 +199,7 @@ def test_nothing_costs_much(text):
 
 
 def test_what_a_section_renders_to_is_bounded():
-    budget, template = Budget(), compile_template("{{ params.big }}")
+    budget, template = Budget(Effort()), compile_template("{{ params.big }}")
     for _ in range(MAX_RENDERED // 60_001):
         template.render(CONTEXT, budget)
     with pytest.raises(TemplateProblem, match=str(MAX_RENDERED)):
@@ -290,4 +290,4 @@ EXPRESSIONS = st.lists(WORDS, max_size=14).map(" ".join)
 def test_any_expression_gives_json_or_a_template_problem(expression, params):
     with suppress(TemplateProblem):
         template = compile_template("{{ " + expression + " }}")
-        json.dumps(template.render({"params": params, "run": {}, "tasks": {}}, Budget()), allow_nan=False)
+        json.dumps(template.render({"params": params, "run": {}, "tasks": {}}, Budget(Effort())), allow_nan=False)

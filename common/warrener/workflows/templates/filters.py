@@ -93,9 +93,10 @@ class Effort:
 class Budget:
     """The bound on what the templates of one section may produce, in characters, and look through."""
 
-    def __init__(self, characters: int = MAX_RENDERED, work: Effort | None = None) -> None:
+    def __init__(self, work: Effort, characters: int = MAX_RENDERED) -> None:
+        """`work` is required, so that no caller evaluates templates outside the budget of its whole input."""
         self._left = characters
-        self.work = work or Effort()
+        self.work = work
 
     def take(self, characters: int) -> None:
         """Use up some; raises TemplateProblem if none is left."""

@@ -30,7 +30,7 @@ def params_at(schedule: Schedule, logical: datetime, work: Effort) -> dict[str, 
     moments = logical, endless.seek(logical, Direction.EARLIER), endless.seek(logical)
     known = {name: one and one.astimezone(schedule.zone).isoformat() for name, one in zip(_NAMES, moments, strict=True)}
     problems: list[Problem] = []
-    params: dict[str, Json] = render(schedule.params, known, Budget(_MOST_CHARACTERS, work), _PLACE, problems)
+    params: dict[str, Json] = render(schedule.params, known, Budget(work, _MOST_CHARACTERS), _PLACE, problems)
     if problems := problems or list(not_json(params, _PLACE)):
         raise InvalidWorkflow(sentences(problems))
     return params

@@ -13,6 +13,7 @@ from warrener.workflows.attempts import with_memory
 from warrener.workflows.ends import ends_of
 from warrener.workflows.fields.policy import policy_of
 from warrener.workflows.packed import rendered
+from warrener.workflows.templates.filters import Effort
 
 
 def section_of(tx: Transaction, task: TaskRow, attempt: int) -> Json:
@@ -29,7 +30,9 @@ def section_of(tx: Transaction, task: TaskRow, attempt: int) -> Json:
     section, retry = json.loads(task.section), policy_of(task.policy).retry
     if task.templated:
         try:
-            section = rendered(section, ends_of(tx, task.run, section), attempt=attempt, changed=retry.changed(failed))
+            work = Effort()
+            ends = ends_of(tx, task.run, section, work=work)
+            section = rendered(section, ends, attempt=attempt, changed=retry.changed(failed), work=work)
         except TaskFailed as error:  # the outputs are others by now
             raise NotFound(f"what attempt {attempt} was told is not known any more: {error}") from error
     return with_memory(section, retry, failed)

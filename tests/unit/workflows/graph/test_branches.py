@@ -10,6 +10,7 @@ from warrener.errors import InvalidWorkflow, TaskFailed
 from warrener.workflows.definition import Definition
 from warrener.workflows.packed import chosen_case, is_wanted
 from warrener.workflows.planning import Plan, RunFacts
+from warrener.workflows.templates.filters import Effort
 
 CALL = {"call": {"function": "x.y"}}
 SWITCH = {"switch": {"on": "params.n", "cases": {"1": "one", "2": "two"}, "default": "many"}}
@@ -81,30 +82,30 @@ def test_a_condition_that_holds_at_submission_costs_nothing_later() -> None:
     assert not plan({"a": first}, items=[7]).tasks[0].templated
     packed = plan({"a": first}, items=[]).tasks[0]  # what the condition guards is not computed
     assert packed.templated
-    assert not is_wanted(packed.section, {})
+    assert not is_wanted(packed.section, {}, work=Effort())
 
 
 def test_a_condition_that_cannot_be_computed_fails_and_skips_nothing() -> None:
     task = {**CALL, "needs": ["a"], "when": "tasks.a.output.n > 0"}
     packed = plan({"a": CALL, "b": task}).tasks[1].section
-    assert is_wanted(packed, {"a": {"state": "succeeded", "output": {"n": 1}}})
+    assert is_wanted(packed, {"a": {"state": "succeeded", "output": {"n": 1}}}, work=Effort())
     for end in ({"state": "succeeded", "output": {}}, {"state": "skipped"}):
         with pytest.raises(TaskFailed, match="task 'b', when: "):
-            is_wanted(packed, {"a": end})
+            is_wanted(packed, {"a": end}, work=Effort())
 
 
 @pytest.mark.parametrize(("n", "case"), [(1, "one"), (2, "two"), (3, "many"), ("2", "two"), (2.0, "many")])
 def test_a_switch_looks_its_value_up(n: Any, case: str) -> None:
     switch = {"switch": {**SWITCH["switch"], "on": "params.items[0]"}}
-    assert chosen_case(plan({"s": switch}, items=[n]).tasks[0].section, {}) == case
+    assert chosen_case(plan({"s": switch}, items=[n]).tasks[0].section, {}, work=Effort()) == case
 
 
 def test_a_switch_without_a_value_takes_the_first_case_that_holds() -> None:
     cases = {"params.n > 10": "large", "params.n > 5": "middle"}
     for n, case in [(11, "large"), (6, "middle")]:
-        assert chosen_case(plan({"s": {"switch": {"cases": cases}}}, n=n).tasks[0].section, {}) == case
+        assert chosen_case(plan({"s": {"switch": {"cases": cases}}}, n=n).tasks[0].section, {}, work=Effort()) == case
     with pytest.raises(TaskFailed, match="task 's': no case holds, and it has no default"):
-        chosen_case(plan({"s": {"switch": {"cases": cases}}}, n=1).tasks[0].section, {})
+        chosen_case(plan({"s": {"switch": {"cases": cases}}}, n=1).tasks[0].section, {}, work=Effort())
 
 
 def test_the_order_of_conditions_belongs_to_a_definition() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from warrener.workflows.imports.oozie.expressions import Names, Untranslatable, as_condition
-from warrener.workflows.templates.filters import Budget
+from warrener.workflows.templates.filters import Budget, Effort
 from warrener.workflows.templates.templates import truth
 
 NAMES = Names(lambda name: f"params.{name}", lambda node, key: f"tasks.{node}.output.{key}")
@@ -23,7 +23,7 @@ KNOWN = {"params": {"n": "10", "yes": "TRUE", "nil": "", "half": "ue"}, "tasks":
     ],
 )  # fmt: skip
 def test_a_condition_holds_as_it_does_in_oozie(written: str, holds: bool) -> None:
-    assert truth(as_condition(written, NAMES), KNOWN, Budget()) is holds
+    assert truth(as_condition(written, NAMES), KNOWN, Budget(Effort())) is holds
 
 
 @pytest.mark.parametrize(

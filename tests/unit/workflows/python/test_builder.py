@@ -17,6 +17,7 @@ from warrener.workflows.packed import rendered
 from warrener.workflows.planning import RunFacts
 from warrener.workflows.python.builder import Task, Workflow
 from warrener.workflows.reading.yaml import read_workflow
+from warrener.workflows.templates.filters import Effort
 
 YAML = """\
 workflow: weather
@@ -128,7 +129,7 @@ def test_any_step_into_an_output_finds_its_value(steps):
         value = {step: value} if isinstance(step, str) else [None] * step + [value]
     flow.call("x.y", it=reference, name="b")
     section = flow.parse().plan({}, run=RunFacts("0123456789abcdef", "ana")).tasks[1].section
-    assert rendered(section, {"a": {"output": value}})["args"] == {"it": "found"}
+    assert rendered(section, {"a": {"output": value}}, work=Effort())["args"] == {"it": "found"}
 
 
 def test_an_expectation_is_a_duration_of_the_task_or_of_all() -> None:
@@ -201,7 +202,7 @@ def test_the_number_of_the_attempt_is_a_reference():
     flow = Workflow("w")
     flow.task("a", job={"argv": ["solve", flow.attempt, f"solve-{flow.attempt}.log"]})
     (task,) = flow.parse().plan({}, run=RunFacts("0123456789abcdef", "ana")).tasks
-    assert rendered(task.section, {}, attempt=2)["argv"] == ["solve", "2", "solve-2.log"]
+    assert rendered(task.section, {}, attempt=2, work=Effort())["argv"] == ["solve", "2", "solve-2.log"]
 
 
 def test_a_job_in_python_names_its_program_as_in_yaml() -> None:

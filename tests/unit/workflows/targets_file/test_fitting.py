@@ -15,6 +15,7 @@ from warrener.workflows.planning import RunFacts
 from warrener.workflows.sections import JobSection
 from warrener.workflows.targets_file.described import NOTHING, read_described
 from warrener.workflows.targets_file.fitting import fitted, wrong_jobs, wrong_within
+from warrener.workflows.templates.filters import Effort
 
 GIB = 1024**3
 DESCRIBED = read_described(
@@ -146,11 +147,11 @@ def test_what_is_known_late_is_bounded_late():
     }  # fmt: skip
     plan = Definition.parse({"workflow": "w", "tasks": tasks}).plan({}, run=RunFacts("0123456789abcdef", "me"))
     packed = json.loads(fitted(plan, DESCRIBED).tasks[1].text)
-    body = rendered(packed, {"first": {"state": "succeeded", "output": {"x": "$(id)", "n": 2}}})
+    body = rendered(packed, {"first": {"state": "succeeded", "output": {"x": "$(id)", "n": 2}}}, work=Effort())
     assert body["argv"] == ["gmx", "$(id)"]
     assert body["resources"] == {"cpus": 2, "memory": 2 * GIB}
     with pytest.raises(TaskFailed, match=r"resources\.cpus: 99 is more than a job may have on hpc: 16"):
-        rendered(packed, {"first": {"state": "succeeded", "output": {"x": 1, "n": 99}}})
+        rendered(packed, {"first": {"state": "succeeded", "output": {"x": 1, "n": 99}}}, work=Effort())
 
 
 def test_growth_ends_at_the_most_that_a_target_gives():

@@ -76,7 +76,7 @@ def open_map(tick: Tick, row: TaskRow, packed: dict[str, Any], ends: Ends) -> No
 
 def _find_and_open(tick: Tick, row: TaskRow, fields: dict[str, Any], context: dict[str, Json]) -> None:
     try:
-        items = items_of(fields, context, Budget(MAX_ITEMS_CHARACTERS, tick.effort()))
+        items = items_of(fields, context, Budget(tick.effort(), MAX_ITEMS_CHARACTERS))
     except TemplateProblem as problem:
         raise TaskFailed(Cause.TEMPLATE, f"task '{row.name}', for_each: {problem}") from problem
     keep_items(tick, row.run, row.n, cut(items))

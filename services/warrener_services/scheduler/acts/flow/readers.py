@@ -63,7 +63,7 @@ def _first_order(tick: Tick, pattern: Pattern) -> ReadSection:
     place = f"task '{pattern.task.name}', for_each.{field}"
     context = context_of(pattern.packed, pattern.ends)
     try:
-        path = compile_template(fields[field]).render(context, Budget(_LONGEST_PATH, tick.effort()))
+        path = compile_template(fields[field]).render(context, Budget(tick.effort(), _LONGEST_PATH))
         most = min(MOST_LINES, fields.get("max_items", 1_000) * fields.get("batch", 1))
         return ReadSection(read=path, is_json=field == "json_lines", most=most)
     except TemplateProblem as problem:

@@ -464,8 +464,8 @@ def _open_sections(tick: Tick, run: RunRow, rows: Sequence[TaskRow], numbers: Ma
     definition = tick.runs.definition(run.digest) if begun else None
     if definition is None or _ENDS_ASKED.search(definition) is None:
         return  # no template of it has an end of another task
-    plan = Definition.accepted(definition).plan(json.loads(run.params), run=facts_of(run)).renumbered(numbers)
-    plan = tick.fitted(plan, late=True)
+    plan = Definition.accepted(definition).plan(json.loads(run.params), run=facts_of(run), work=tick.effort())
+    plan = tick.fitted(plan.renumbered(numbers), late=True)
     tasks = {task.name: task for task in plan.tasks}
     for row in begun:
         task = tasks.get(row.name)

@@ -14,7 +14,7 @@ from warrener.workflows.imports.oozie.expressions import Names, Untranslatable, 
 from warrener.workflows.imports.oozie.importing import no_output
 from warrener.workflows.imports.oozie.parameters import MAX_VALUE, Property
 from warrener.workflows.imports.verdicts import Answer, Verdicts
-from warrener.workflows.templates.filters import Budget, as_text
+from warrener.workflows.templates.filters import Budget, Effort, as_text
 from warrener.workflows.templates.templates import compile_expression
 
 NOMINAL = "run.logical_time"
@@ -120,7 +120,8 @@ def constant(expression: str) -> str:
     compiled = compile_expression(expression)
     if compiled.asks.run:
         raise Untranslatable("this value has to be the same for all runs")
-    return as_text(compiled.render({}, Budget()), Budget())
+    budget = Budget(Effort())
+    return as_text(compiled.render({}, budget), budget)
 
 
 def whole(text: str) -> int:
