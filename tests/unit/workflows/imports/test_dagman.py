@@ -292,7 +292,7 @@ def test_all_problems_of_all_files_come_at_once(folder: Path) -> None:
         ("JOB A bytes", "x.dag:1: 'bytes' is no text in UTF-8 (byte 1)"),
         ("JOB A {\nexecutable = x", "x.dag:1: the description that begins here does not end"),
         ("", "x.dag:1: the file has no nodes"),
-        ("REJECT", "x.dag:1: the file rejects itself"),
+        ("REJECT", "x.dag:1: REJECT marks this file"),
     ],
 )
 def test_a_wrong_file_is_refused_with_its_line(folder: Path, text: str, problem: str) -> None:
@@ -338,7 +338,7 @@ def test_macros_that_grow_without_end_are_refused(folder: Path) -> None:
     doubles = "\n".join(f"m{n} = $(m{n + 1})$(m{n + 1})" for n in range(30))
     sub = f"executable = x\narguments = $(m0) $(self)\nself = $(self)\n{doubles}\nm30 = xx\nqueue"
     assert "KiB with its macros" in problems(folder, "JOB A b.sub", b_sub=sub)[0]
-    circle = "executable = x\narguments = $(self)\nself = $(self)\nqueue"
+    circle = "executable = x\narguments = $(a)\na = $(b)\nb = $(a)\nqueue"
     assert problems(folder, "JOB A b.sub", b_sub=circle) == [
         "b.sub:2: arguments: its macros name one another in a circle"
     ]
@@ -366,3 +366,72 @@ def test_reading_takes_time_in_proportion(folder: Path, line: str) -> None:
             import_dag("x.dag", Folder(folder))
 
     assert not grows_too_fast(read, 500, 2_000, unmeasured_s=0.005)
+
+
+# ── the order of definitions, and lines that are not carried over ────────────────────────────────────────────
+
+
+@pytest.mark.parametrize(
+    ("variables", "lines", "expected"),
+    [
+        ('job="$(JOB)" x="$(job)"', "", "A"),
+        ('job="pre-$(JOB)" x="$(job)"', "", "pre-A"),
+        ('x="$(x:none)"', "", "none"),
+        ('x="a"', "x = $(x)b\nx = $(X)c", "abc"),
+        ('APPEND x="$(x)z"', "x = a", "az"),
+        ('y="1"', "x = $(y)$(x)\ny = $(y)2", "12"),
+        ('x="a"', "arguments = $(x)\narguments = $(arguments) b", "a b"),
+        ('x="1"', "x = $(x)\nif $(x)\nx = yes\nendif", "yes"),
+        ('APPEND arguments="from vars"', "", "from vars"),
+        ('arguments="lost" x="kept"', "", "kept"),
+    ],
+)
+def test_a_macro_that_names_itself_gets_its_previous_value(
+    folder: Path, variables: str, lines: str, expected: str
+) -> None:
+    sub = f"executable = /bin/echo\narguments = $(x)\n{lines}\nqueue"
+    job = task(folder, f"JOB A b.sub\nVARS A {variables}", b_sub=sub)["job"]
+    assert job["shell"].endswith(f"exec /bin/echo {expected}\n")
+
+
+def test_a_shared_description_gets_the_previous_value_of_each_node(folder: Path) -> None:
+    dag = 'JOB A b.sub\nJOB B b.sub\nVARS ALL_NODES executable="/bin/$(JOB)" arguments="$(JOB)"'
+    tasks = translated(folder, dag, b_sub="arguments = $(arguments).txt\nqueue").definition["tasks"]
+    assert [one["job"]["shell"].splitlines()[-1] for one in tasks.values()] == [
+        "exec /bin/A A.txt",
+        "exec /bin/B B.txt",
+    ]
+
+
+def test_a_macro_that_doubles_itself_is_rejected(folder: Path) -> None:
+    sub = "executable = x\nx = ab\n" + "x = $(x)$(x)\n" * 60 + "queue"
+    assert "KiB with its macros" in problems(folder, "JOB A b.sub", b_sub=sub)[0]
+
+
+def test_a_command_can_name_one_node_of_a_splice(folder: Path) -> None:
+    dag = 'SPLICE S s.dag\nSPLICE T s.dag\nVARS S+B word="outer"\nRETRY S+B 2'
+    tasks = translated(folder, dag, s_dag='JOB B a.sub\nVARS ALL_NODES word="inner"').definition["tasks"]
+    found = {name: (one["job"]["shell"].split()[-1], one.get("retry")) for name, one in tasks.items()}
+    assert found == {"S-B": ("outer", 2), "T-B": ("inner", None)}
+
+
+def test_a_final_node_alone_is_an_ordinary_task(folder: Path) -> None:
+    definition = translated(folder, 'FINAL F a.sub\nVARS F word="$(DAG_STATUS)"').definition
+    assert Definition.parse(definition).closing is None
+    assert definition["tasks"]["F"]["job"]["env"]["DAG_STATUS"] == "0"
+
+
+@pytest.mark.parametrize(
+    ("lines", "expected"),
+    [
+        ("SERVICE S a.sub\nPARENT S CHILD A", ["x.dag:3: 'S' is a SERVICE node: it has no parent and no child"]),
+        ("PROVISIONER A a.sub", ["x.dag:2: PROVISIONER: the name 'A' is taken"]),
+        ("SERVICE S a.sub\nJOB S a.sub", ["x.dag:3: JOB: the name 'S' is taken"]),
+        ("TOLERANCE Y 2\nPRIORITY Y 2", ["x.dag:2: 'Y' is no node", "x.dag:3: 'Y' is no node"]),
+        ("SAVE_POINT_FILE Y", ["x.dag:2: 'Y' is no node"]),
+        ("DONE ALL_NODES", ["x.dag:2: DONE: DAGMan does not accept ALL_NODES"]),
+    ],
+)
+def test_only_lines_that_define_a_node_make_its_name_known(folder: Path, lines: str, expected: list[str]) -> None:
+    found = problems(folder, f"JOB A a.sub\n{lines}")
+    assert [one[: len(start)] for one, start in zip(found, expected, strict=True)] == expected

@@ -35,9 +35,14 @@ LEFT_OUT = {
 NOT_CARRIED = {
     "SERVICE": "there are no tasks that run beside all others",
     "PROVISIONER": "there is no task that gets resources for others",
-    "TOLERANCE": "a task does not count how many of its parents failed",
+    "TOLERANCE": "a task runs one job, so it cannot tolerate the failure of some of its jobs",
 }
 """Commands that cannot be carried over, each with the reason."""
+
+UNSUPPORTED_NODES = ("SERVICE", "PROVISIONER")
+"""Those of `NOT_CARRIED` that define a node."""
+ABOUT_A_NODE = ("SAVE_POINT_FILE", "TOLERANCE")
+"""Those of `LEFT_OUT` and `NOT_CARRIED` that name a node which another line defines."""
 
 _MOST = 2**31 - 1
 _SCRIPTS = ("PRE", "POST", "HOLD")
@@ -146,7 +151,18 @@ def _category(dag: Dag, statement: Statement, turn: int) -> None:
 
 
 def _done(dag: Dag, statement: Statement, turn: int) -> None:
-    _say(dag, statement, turn, _counted(statement, "DONE NODE", 1)[0], DONE=True)
+    (node,) = _counted(statement, "DONE NODE", 1)
+    if node.upper() == ALL_NODES:
+        raise ValueError(f"DAGMan does not accept {ALL_NODES} here; write one line for each node that is done")
+    _say(dag, statement, turn, node, DONE=True)
+
+
+def note_node_reference(dag: Dag, statement: Statement, turn: int) -> None:
+    """Record the node that an ignored command names, so that an unknown node is still reported."""
+    node, _ = first_word(statement.text)
+    if not node:
+        raise ValueError("expected the name of a node")
+    _say(dag, statement, turn, statement.words()[0], **{statement.command: None})
 
 
 def _variables(dag: Dag, statement: Statement, turn: int) -> str | None:

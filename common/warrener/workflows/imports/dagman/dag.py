@@ -111,8 +111,8 @@ class Dag:
     """By command and number: the names of the nodes."""
     limits: dict[str, tuple[Line, int]] = field(default_factory=dict)
     """MAXJOBS by category."""
-    missing: set[str] = field(default_factory=set)
-    """The names of nodes that cannot be carried over."""
+    missing: dict[str, str] = field(default_factory=dict)
+    """The nodes that cannot be carried over, by name, each with the command that defines it."""
     said: dict[str, dict[str, Said]] = field(default_factory=dict)
     """By node, or ALL_NODES: what commands said of it, by command. Variables have the key `VARS name`."""
 

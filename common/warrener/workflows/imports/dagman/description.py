@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from warrener.files.folder import Line
 from warrener.values.problems import printable
 from warrener.workflows.imports.dagman.conditions import WORDS, Branches
-from warrener.workflows.imports.dagman.macros import LookUp
+from warrener.workflows.imports.dagman.macros import LookUp, with_previous_value
 from warrener.workflows.imports.dagman.statements import first_word, joined
 from warrener.workflows.imports.verdicts import Answer, Verdicts
 
@@ -50,6 +50,11 @@ class Description:
     has_branches: bool = False
     """It says `if`, so it may be another one for each node."""
 
+    def macro(self, name: str, before: LookUp) -> str | None:
+        """Return the value of a macro after the lines read so far; `before` gives the values before the first line."""
+        own = self.values.get(name)
+        return with_previous_value(name, own[1], before(name)) if own else before(name)
+
 
 def read_description(lines: Iterable[tuple[Line, str]], look_up: LookUp, verdicts: Verdicts) -> Description:
     """Read a description; says of each line what is lost. Commands after the first `queue` are for other jobs.
@@ -59,9 +64,6 @@ def read_description(lines: Iterable[tuple[Line, str]], look_up: LookUp, verdict
     found, branches = Description(), Branches()
     queued = False
 
-    def known(name: str) -> str | None:
-        return found.values[name][1] if name in found.values else look_up(name)
-
     for line, text in joined(iter(lines)):
         verdicts.take(line, text)
         word, rest = first_word(text)
@@ -69,7 +71,7 @@ def read_description(lines: Iterable[tuple[Line, str]], look_up: LookUp, verdict
         if word in WORDS and not rest.startswith("="):
             found.has_branches = True
             try:
-                branches.take(word, rest, known)
+                branches.take(word, rest, lambda name: found.macro(name, look_up))
             except ValueError as fault:
                 verdicts.judge(line, Answer.NO, str(fault))
         elif not branches.counts:
@@ -105,4 +107,10 @@ def _take(found: Description, line: Line, text: str, verdicts: Verdicts) -> None
             verdicts.judge(line, Answer.LEFT_OUT, _ABOUT_HTCONDOR[name])
         elif name in _LOST and value.strip().lower() not in ("", "false", "0"):
             verdicts.judge(line, *_LOST[name])
-        found.values[name] = (line, value.strip())
+        try:  # a first definition keeps its references to itself: their value depends on the node
+            if name in found.values:
+                value = with_previous_value(name, value, found.values[name][1])
+        except ValueError as fault:
+            verdicts.wrong(line, f"{printable(name)}: {fault}")
+        else:
+            found.values[name] = (line, value.strip())

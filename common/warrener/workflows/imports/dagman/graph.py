@@ -6,13 +6,14 @@ what follows it follows each of its nodes without a child.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from warrener.files.folder import Line
 from warrener.values.problems import printable
 from warrener.workflows.fields.workflow import MAX_TASKS
 from warrener.workflows.graph.circles import find_circle, shown_circle
-from warrener.workflows.imports.dagman.dag import ALL_NODES, Dag, Edge, Node, Retries, Sort
+from warrener.workflows.imports.dagman.dag import ALL_NODES, Dag, Edge, Node, Retries, Said, Sort
+from warrener.workflows.imports.dagman.macros import BUILT_IN, with_previous_value
 from warrener.workflows.imports.verdicts import Answer, Verdicts
 
 MAX_EDGES = 2_000_000
@@ -48,9 +49,16 @@ class Placed:
         return None if self.node.noop else self.node.dag
 
     def variable_before(self, name: str) -> str | None:
-        """Return a variable that its description finds at its first line."""
+        """Return the value of a macro at the first line of the node's description; raises ValueError if too long."""
+        built_in = self.name if name in ("job", "dag_node_name") else BUILT_IN.get(name)
         variable = self.dag.variable(self.node, name)
-        return variable.value if variable and not variable.appended else None
+        return with_previous_value(name, variable.value, built_in) if variable and not variable.appended else built_in
+
+    def override(self, said: dict[str, Said]) -> None:
+        """Apply commands of an outer DAG to this node only: its own DAG may be spliced in several times."""
+        general = {key: one for key, one in self.dag.said.get(ALL_NODES, {}).items() if key not in said}
+        own = self.dag.said.get(self.node.name, {}) | said
+        self.dag = replace(self.dag, said={ALL_NODES: general, self.node.name: own})
 
     def retries(self) -> tuple[Line, Retries] | None:
         """Return how often it is tried again, with the line that says so."""
@@ -109,6 +117,7 @@ class _Builder:
         self._verdicts = verdicts
         self._splices = 0
         self._edges = 0
+        self._spliced: dict[str, Placed] = {}
 
     def place(self, dag: Dag, scope: str) -> _Part:
         """Add the nodes of a DAG under the names of the splices that lead to it."""
@@ -124,13 +133,15 @@ class _Builder:
             at = [len(self.graph.nodes)]
             self.graph.nodes.append(Placed(f"{scope}{name}", scope, node, dag))
             parts[name] = _Part(at, at, {})
+            if scope:
+                self._spliced[f"{scope}{name}"] = self.graph.nodes[-1]
         for name, splice in dag.splices.items():
             parts[name] = self.place(splice.dag, f"{scope}{name}+")
         for edge in dag.edges:
             self._join_up(edge, dag, parts)
         for line, one, other in dag.connections:
             self._connect(line, (one, other), dag, parts)
-        self._check_names(dag)
+        self._check_names(dag, scope)
         self._limit(dag, scope)
         return self._part(begin, dag, parts)
 
@@ -155,12 +166,12 @@ class _Builder:
         sides = []
         for names, end in ((edge.parents, "last"), (edge.children, "first")):
             for name in names:
-                if name not in parts:
+                is_final = name in dag.nodes and dag.nodes[name].sort is Sort.FINAL
+                if command := "FINAL" if is_final else dag.missing.get(name):
+                    says = f"'{printable(name)}' is {'the' if is_final else 'a'} {command} node"
+                    self._verdicts.wrong(edge.line, f"{says}: it has no parent and no child")
+                elif name not in parts:
                     self._verdicts.wrong(edge.line, f"there is no node '{printable(name)}'", name, parts)
-                elif name in dag.nodes and dag.nodes[name].sort is Sort.FINAL:
-                    self._verdicts.wrong(
-                        edge.line, f"'{printable(name)}' is the FINAL node: it has no parent and no child"
-                    )
             sides.append([n for name in names if name in parts for n in getattr(parts[name], end)])
         self._lead(sides[0], sides[1], edge.line, weak=edge.weak)
 
@@ -206,10 +217,13 @@ class _Builder:
 
     # ── the rest ────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _check_names(self, dag: Dag) -> None:
-        """Find commands that speak of nodes that are not there."""
+    def _check_names(self, dag: Dag, scope: str) -> None:
+        """Report commands that name unknown nodes, and apply those that name a node of a splice as `splice+node`."""
         for name, said in dag.said.items():
             if name in dag.nodes or name == ALL_NODES:
+                continue
+            if spliced := self._spliced.get(f"{scope}{name}"):
+                spliced.override(said)
                 continue
             if name in dag.missing:
                 for one in said.values():

@@ -12,10 +12,10 @@ from warrener.values.json_text import Json
 from warrener.values.problems import printable
 from warrener.values.shell import POSIX_SHEBANG
 from warrener.workflows.imports.dagman import macros
-from warrener.workflows.imports.dagman.dag import Script, Sort, below
+from warrener.workflows.imports.dagman.dag import Script, Sort, Var, below
 from warrener.workflows.imports.dagman.description import Description
 from warrener.workflows.imports.dagman.graph import Placed
-from warrener.workflows.imports.dagman.macros import expand, is_known, quoted, strange
+from warrener.workflows.imports.dagman.macros import expand, is_known, quoted, strange, with_previous_value
 from warrener.workflows.imports.dagman.words import arguments, environment
 from warrener.workflows.imports.stand_ins import stand_in
 from warrener.workflows.imports.verdicts import Answer, Verdicts
@@ -36,11 +36,6 @@ _ONLY_DAGMAN = frozenset({
     "$EXIT_CODES", "$EXIT_CODE_COUNTS",
 })  # fmt: skip
 _UNIVERSES = {"", "vanilla", "local", "scheduler", "5", "7", "12"}
-_MARKS = {
-    "retry": macros.RETRY, "cluster": macros.JOB, "clusterid": macros.JOB, "dagmanjobid": macros.RUN,
-    "process": "0", "procid": "0", "node": "0", "step": "0", "dollar": "$",
-    "dag_status": macros.STATUS, "failed_count": macros.FAILED,
-}  # fmt: skip
 _SIZE = re.compile(r"([0-9]{1,15})\s*(?:([kmgt])i?)?b?", re.IGNORECASE)
 _SIZES = {"request_memory": ("memory", "M"), "request_disk": ("disk", "K")}
 """Our names of sizes, and the unit of each if none is written."""
@@ -83,32 +78,33 @@ class JobWriter:
         return job
 
     def _line(self, name: str) -> Line:
-        return self.description.values.get(name, (self.placed.node.line,))[0]
+        """Return the line that sets a command: in the description, or else in VARS, where APPEND wins."""
+        variable = self.placed.dag.of(self.placed.node, f"VARS {name}", Var)
+        own = self.description.values.get(name)
+        if variable and (variable[1].appended or own is None):
+            return variable[0]
+        return own[0] if own else self.placed.node.line
 
     def _value(self, name: str) -> str:
         """Return a value with its macros put in; empty if there is none."""
-        said = self.description.values.get(name)
-        if said is None:
-            return ""
-        line, text = said
         try:
+            text = self._look_up(name)
+            if text is None:
+                return ""
             value = expand(text, self._look_up)
         except ValueError as fault:
-            self.verdicts.wrong(line, f"{name}: {fault}")
+            self.verdicts.wrong(self._line(name), f"{name}: {fault}")
             return ""
+        line = self._line(name)
         if foreign := strange(value):
             self.verdicts.judge(line, Answer.NO, f"only HTCondor can fill in {foreign}; it stays as it is written")
         return _as_known(value.strip(), self.placed, line, self.verdicts)
 
     def _look_up(self, name: str) -> str | None:
-        placed = self.placed
-        variable = placed.dag.variable(placed.node, name)
-        own = self.description.values.get(name)
-        if variable and (variable.appended or own is None):
-            return variable.value
-        if own:
-            return own[1]
-        return placed.name if name == "job" else _MARKS.get(name)
+        """Return the last definition of a macro. The order is: built-in, VARS, the description, VARS with APPEND."""
+        value = self.description.macro(name, self.placed.variable_before)
+        variable = self.placed.dag.variable(self.placed.node, name)
+        return with_previous_value(name, variable.value, value) if variable and variable.appended else value
 
     def _read(self, name: str, read: Callable[[str], T]) -> T:
         try:
@@ -121,9 +117,7 @@ class JobWriter:
         """Return the variables for `env`, and the commands for those that only a shell can set."""
         env: dict[str, Json] = {}
         exports = []
-        for name, value in self._read(
-            "environment" if "environment" in self.description.values else "env", environment
-        ).items():
+        for name, value in self._read("environment" if self._value("environment") else "env", environment).items():
             if is_known(value) and "{" not in value and not value.startswith("secret:"):
                 env[name] = value
             else:  # a template or a secret of ours, if it stood in `env`

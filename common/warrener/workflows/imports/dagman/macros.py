@@ -26,6 +26,11 @@ _AT_RUN_TIME = {
     STATUS: '"$DAG_STATUS"',
     FAILED: '"$DAG_FAILED_COUNT"',
 }
+BUILT_IN = {
+    "retry": RETRY, "cluster": JOB, "clusterid": JOB, "dagmanjobid": RUN, "dag_status": STATUS, "failed_count": FAILED,
+    "process": "0", "procid": "0", "node": "0", "step": "0", "dollar": "$",
+}  # fmt: skip
+"""The macros that are the same for every node, before its variables are set."""
 _MARK = re.compile("([\x01-\x07])")
 _INNERMOST = re.compile(r"(?<!\$)\$\(([^()$]*)\)")
 _STRANGE = re.compile(r"\$\$\([^()]{0,40}\)?|\$[A-Za-z]{1,40}\([^()]{0,40}\)?")
@@ -58,6 +63,32 @@ def expand(text: str, look_up: LookUp) -> str:
         if not found:
             return text
     raise ValueError("its macros name one another in a circle")
+
+
+def with_previous_value(name: str, text: str, previous: str | None) -> str:
+    """Replace the references of a macro to itself, as HTCondor does when the macro is defined.
+
+    Args:
+        name: The name of the macro, in lower case.
+        text: Its new value. References to other macros stay, and are expanded when the value is used.
+        previous: Its value before this definition, or None if it had none.
+
+    Raises:
+        ValueError: The value becomes too long.
+    """
+    size = len(text)
+
+    def value(found: re.Match[str]) -> str:
+        nonlocal size
+        other, _, default = found[1].partition(":")
+        if other.strip().lower() != name:
+            return found[0]
+        size += len(previous or "")
+        if size > MAX_VALUE:
+            raise ValueError(f"it has more than {MAX_VALUE // 1024} KiB with its macros")
+        return default if previous is None else previous
+
+    return _INNERMOST.sub(value, text)
 
 
 def strange(text: str) -> str:

@@ -8,7 +8,16 @@ from contextlib import contextmanager
 from warrener.files.folder import Folder, Line, Missing, Unreadable
 from warrener.values.problems import printable
 from warrener.workflows.graph.circles import shown_circle
-from warrener.workflows.imports.dagman.commands import COMMANDS, LEFT_OUT, NOT_CARRIED, node_of, place_of_dag
+from warrener.workflows.imports.dagman.commands import (
+    ABOUT_A_NODE,
+    COMMANDS,
+    LEFT_OUT,
+    NOT_CARRIED,
+    UNSUPPORTED_NODES,
+    node_of,
+    note_node_reference,
+    place_of_dag,
+)
 from warrener.workflows.imports.dagman.dag import ALL_NODES, Dag, Node, Sort, Splice, below
 from warrener.workflows.imports.dagman.statements import Statement, read_statements
 from warrener.workflows.imports.verdicts import Answer, Verdicts
@@ -96,20 +105,31 @@ class DagReader:
                 self._turn += 1
                 if reason := COMMANDS[command](dag, statement, self._turn):
                     self._verdicts.judge(line, Answer.LEFT_OUT, reason)
-            elif command in LEFT_OUT:
-                self._verdicts.judge(line, Answer.LEFT_OUT, LEFT_OUT[command])
-            elif command in NOT_CARRIED:
-                self._verdicts.judge(line, Answer.NO, NOT_CARRIED[command])
-                dag.missing.update(statement.words()[:1])
+            elif command in LEFT_OUT or command in NOT_CARRIED:
+                self._ignore(dag, statement)
             elif command == "REJECT":
                 self._verdicts.wrong(
-                    line, "the file rejects itself (REJECT): DAGMan wrote it when it could not read it"
+                    line, "REJECT marks this file as one that must not run; remove the line to import it"
                 )
             else:
                 known = (*COMMANDS, *LEFT_OUT, *NOT_CARRIED, "INCLUDE", "JOB", "FINAL", "SUBDAG", "SPLICE", "PARENT")
                 self._verdicts.wrong(line, f"DAGMan has no command '{printable(command)}'", command, known)
         except ValueError as fault:
             self._verdicts.wrong(line, f"{printable(command)}: {fault}")
+
+    def _ignore(self, dag: Dag, statement: Statement) -> None:
+        """Give its verdict to a command that is not translated. The names in it are checked like any others."""
+        command = statement.command
+        if command in LEFT_OUT:
+            self._verdicts.judge(statement.line, Answer.LEFT_OUT, LEFT_OUT[command])
+        else:
+            self._verdicts.judge(statement.line, Answer.NO, NOT_CARRIED[command])
+        if command in UNSUPPORTED_NODES:
+            name = next(iter(statement.words()), "")
+            self._check_name(dag, name)
+            dag.missing[name] = command
+        elif command in ABOUT_A_NODE:
+            note_node_reference(dag, statement, self._turn)
 
     def _include(self, dag: Dag, statement: Statement) -> None:
         words = statement.words()
@@ -137,6 +157,8 @@ class DagReader:
         other = dag.nodes.get(name) or dag.splices.get(name)
         if other:
             raise ValueError(f"the name '{printable(name)}' is taken, at {other.line}")
+        if name in dag.missing:
+            raise ValueError(f"the name '{printable(name)}' is taken by a {dag.missing[name]} node")
 
     def _go_down(self, dag: Dag) -> None:
         """Read the splices and sub-DAGs of a DAG."""

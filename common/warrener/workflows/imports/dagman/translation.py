@@ -110,6 +110,8 @@ class _Tasks:
         self._whole, self._graph = whole, graph
         self._verdicts = whole.verdicts
         self._names = task_names(node.name for node in graph.nodes)
+        self._has_work = any(node.node.sort is not Sort.FINAL for node in graph.nodes)
+        """False if the FINAL node is the only one. It is then an ordinary task: `finally` needs a task before it."""
         self._lost: set[str] = set()
         """The nodes whose jobs could not be carried over."""
         self._levels = levels(self._priorities())
@@ -121,7 +123,7 @@ class _Tasks:
         if limits := self._limits():
             definition["groups"] = limits
         final = next((node for node in self._graph.nodes if node.node.sort is Sort.FINAL), None)
-        if final:
+        if final and self._has_work:
             definition["finally"] = [self._names[final.name]]
         return {**definition, "tasks": tasks}
 
@@ -137,7 +139,7 @@ class _Tasks:
         if node.sort is Sort.JOIN:
             return {**task, "job": dict(NOTHING)}
         self._policy(placed, task)
-        if node.sort is Sort.FINAL:
+        if node.sort is Sort.FINAL and self._has_work:
             task["decides"] = True
         return task | (self._sub_dag(placed, placed.sub_dag) if placed.sub_dag else self._job(placed))
 
@@ -224,7 +226,7 @@ class _Tasks:
         if parts := self._scripts(placed):
             job |= {"env": FOLDER_ENV | job.get("env", {}), **parts}
         if placed.node.sort is Sort.FINAL and "env" in job:
-            job["env"] |= FINAL_ENV
+            job["env"] |= FINAL_ENV if self._has_work else dict.fromkeys(FINAL_ENV, "0")
         self._whole.count(*_shells(job))
         return {"job": job}
 
