@@ -36,3 +36,36 @@ def test_the_written_workflow_begins_with_the_lines_that_are_lost(dag: str, tmp_
 
 def test_a_workflow_that_lacks_lines_is_not_submitted(dag: str) -> None:
     assert "would be missing" in str(CliRunner().invoke(app, ["import", dag, "--submit"]).exception)
+
+
+def test_a_check_rejects_what_the_import_rejects(dag: str) -> None:
+    checked, written = (
+        CliRunner().invoke(app, ["import", dag, "--name", "No Name", *more]) for more in (["--check"], [])
+    )
+    assert "--name" in str(written.exception)
+    assert str(checked.exception) == str(written.exception)
+
+
+def test_config_replaces_job_properties_and_a_property_option_wins(tmp_path: Path) -> None:
+    (tmp_path / "app").mkdir()
+    (tmp_path / "app/workflow.xml").write_text(
+        '<workflow-app name="w"><start to="a"/><action name="a"><shell><exec>${a}${b}${c}</exec></shell>'
+        '<ok to="e"/><error to="e"/></action><end name="e"/></workflow-app>'
+    )
+    (tmp_path / "app/job.properties").write_text("a=job\nc=job")
+    config, output = tmp_path / "other.properties", tmp_path / "w.yaml"
+    command = [
+        "import",
+        str(tmp_path / "app/workflow.xml"),
+        "--config",
+        str(config),
+        "-D",
+        "b=option",
+        "-o",
+        str(output),
+    ]
+    assert "other.properties" in str(CliRunner().invoke(app, command).exception)
+    config.write_text("a=config\nb=config")
+    assert CliRunner().invoke(app, command).exit_code == 0
+    params = read_workflow(output).definition["params"]
+    assert [params[name].get("default") for name in "abc"] == ["config", "option", None]

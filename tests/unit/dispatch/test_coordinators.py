@@ -215,3 +215,50 @@ def test_days_keep_the_wall_time_and_hours_do_not() -> None:
     for wrong in ("shift(99999999999, 'days')", "shift(1, 'day')", "shift('1', 'days')", "step(0, {})", many):
         with pytest.raises(TemplateProblem, match="the filter"):
             moved(wrong)
+
+
+def test_values_that_mean_never_become_no_limit(mill: Mill, tmp_path: Path) -> None:
+    controls = "".join(f"<{name}>2147483647</{name}>" for name in ("timeout", "concurrency", "throttle"))
+    made = imported(tmp_path, f"<controls>{controls}</controls>" + inputs(a="current(0)"), end="2999-01-01T00:00Z")
+    assert "until" not in made.definition["schedule"]
+    assert made.definition["schedule"]["overlap"] == "allow"
+    fire(mill, made)
+    assert work(mill, "0301") == ["x"]
+
+
+def test_hour_24_is_the_end_of_the_day(tmp_path: Path) -> None:
+    assert imported(tmp_path, end="2026-12-31T24:00Z").definition["schedule"]["until"] == "2027-01-01T00:00:00Z"
+
+
+@pytest.mark.parametrize(
+    ("call", "zone", "time", "expected"),
+    [
+        ("daysInMonth(0)", "UTC", "2028-02-01T00:00Z", "29"),
+        ("daysInMonth(-1)", "UTC", "2027-03-31T23:00Z", "28"),
+        ("daysInMonth(1)", "UTC", "2027-12-31T00:00Z", "31"),
+        ("daysInMonth(0)", "Europe/Berlin", "2027-03-31T22:00Z", "30"),
+        ("daysInMonth(0)", "America/Los_Angeles", "2027-03-01T00:00Z", "28"),
+        ("hoursInDay(0)", "Europe/Berlin", "2027-03-28T12:00Z", "23"),
+        ("hoursInDay(1)", "Europe/Berlin", "2027-10-30T12:00Z", "25"),
+        ("hoursInDay(0)", "Asia/Kolkata", "2027-10-30T12:00Z", "24"),
+    ],
+)
+def test_the_lengths_of_months_and_days_follow_the_zone(
+    tmp_path: Path, call: str, zone: str, time: str, expected: str
+) -> None:
+    template = imported(tmp_path, value=f"${{coord:{call}}}", zone=zone).definition["tasks"]["action"]["params"]["got"]
+    assert compile_expression(template[2:-2]).render({"run": {"logical_time": time}}, Budget()) == expected
+
+
+@pytest.mark.parametrize(
+    "end",
+    [
+        "current(coord:daysInMonth(0) - 1)",
+        "user() == 'x' ? coord:current(0) : coord:current((coord:daysInMonth(0) * 24 - 24) / 24)",
+    ],
+)
+def test_a_coordinator_waits_for_every_day_of_its_month(mill: Mill, tmp_path: Path, end: str) -> None:
+    fire(mill, imported(tmp_path, inputs(a=f"current(0)..{end}"), value="${coord:dataIn('a')}"))
+    days = [f"03{day:02}" for day in range(1, 32)]
+    assert work(mill, *days[:-1]) == []
+    assert work(mill, days[-1]) == [",".join(f"s3:{day}" for day in reversed(days))]

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from warrener.errors import Refused
 from warrener.files.folder import Folder
 from warrener.workflows.imports.oozie.coordinators.bundles import import_application
+from warrener.workflows.imports.oozie.parameters import read_config
 from warrener.workflows.imports.verdicts import Answer, Imported, LineVerdict
 
 if TYPE_CHECKING:
@@ -98,10 +99,15 @@ class Foreign:
             raise Refused(f"{self.file}: {first}. Write it with --output, look at it, and submit that file")
 
 
-def read_oozie(file: str, folder: Path | None, name: str | None, properties: list[str]) -> Foreign:
+def read_oozie(file: str, folder: Path | None, name: str | None, properties: list[str], config: Path | None) -> Foreign:
     """Read a file of Oozie and all that it runs below the folder; raises InvalidWorkflow."""
     root = folder or Path(file).parent
     if any("=" not in one for one in properties):
         raise Refused("--property: write NAME=VALUE")
     given, below = dict(one.split("=", 1) for one in properties), Folder(root, typed=str(root))
-    return Foreign(file, import_application(os.path.relpath(file, root), below, name=name, given=given))
+    known = (
+        None
+        if config is None
+        else read_config(config.name, Folder(config.parent, typed=str(config.parent)), required=True)
+    )
+    return Foreign(file, import_application(os.path.relpath(file, root), below, name=name, given=given, config=known))

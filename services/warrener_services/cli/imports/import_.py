@@ -14,6 +14,7 @@ from warrener_services.cli.options import AsJson
 
 if TYPE_CHECKING:
     from warrener.values.json_text import Json
+    from warrener.workflows.definition import Definition
 
 _EPILOG = """\
 [bold]Workflows of HTCondor's DAGMan[/bold]
@@ -28,7 +29,7 @@ must see the folder. With --check the exit code is 1 if something is lost.
 [bold]Workflows of Oozie[/bold], with the job.properties beside them
   warrener import workflow.xml --check
   warrener import apps/daily/workflow.xml --folder apps --output daily.yaml   # it runs others below apps
-  warrener import coordinator.xml -D start=2027-01-01T00:00Z --output hourly.yaml
+  warrener import coordinator.xml --config coordinator.properties -D start=2027-01-01T00:00Z --output hourly.yaml
   warrener import apps/all/bundle.xml --folder apps --output all   # a folder: a file for each coordinator
 
 [bold]Executions in WfFormat 1.5[/bold], the JSON of wfcommons.org
@@ -44,7 +45,7 @@ With --real each is a job, and sleeps as a process of its own.
 """
 _Properties = Annotated[
     list[str] | None,
-    typer.Option("--property", "-D", metavar="NAME=VALUE", help="A property of a coordinator or a bundle of Oozie."),
+    typer.Option("--property", "-D", metavar="NAME=VALUE", help="Set an Oozie property; it wins over those in files."),
 ]
 
 
@@ -88,6 +89,9 @@ def import_(
         Path | None, typer.Option(metavar="FOLDER", help="Where the files are that it names; default: its own.")
     ] = None,
     properties: _Properties = None,
+    config: Annotated[
+        Path | None, typer.Option(metavar="FILE", help="Read the Oozie properties from this file, not job.properties.")
+    ] = None,
     rescue: Annotated[
         Path | None, typer.Option(metavar="FILE", help="A rescue file of the DAG: what is done is not repeated.")
     ] = None,
@@ -116,15 +120,20 @@ def import_(
     source, submission = source or _source_of(file), SubmitOptions(key, watch, as_json)
     _check_destination(submission, output, submit=submit, check=check)
     _check_source(
-        source, properties, is_slowed=real or time_scale != 1, is_of_dags=bool(rescue or rescue_of),
-        is_read=check or folder,
+        source, has_properties=bool(properties or config), is_slowed=real or time_scale != 1,
+        is_of_dags=bool(rescue or rescue_of), is_read=check or folder,
     )  # fmt: skip
     if source is ForeignSystem.WFFORMAT:
         made: Made = read_execution_file(file, time_scale, real=real, name=name)
     else:
         is_oozie = source is ForeignSystem.OOZIE
-        foreign = read_oozie(file, folder, name, properties or []) if is_oozie else read_dag(file, folder, rescue, name)
+        foreign = (
+            read_oozie(file, folder, name, properties or [], config)
+            if is_oozie
+            else read_dag(file, folder, rescue, name)
+        )
         if check:
+            _parse(foreign, file)
             raise typer.Exit(foreign.show(as_json=as_json))
         if isinstance(foreign, ForeignDag) and rescue_of is not None:
             _write(rescue_file(foreign, rescue_of), output)
@@ -159,13 +168,13 @@ def _check_destination(submission: SubmitOptions, output: Path | None, *, submit
 
 
 def _check_source(
-    source: ForeignSystem, properties: list[str] | None, *, is_slowed: bool, is_of_dags: bool, is_read: object
+    source: ForeignSystem, *, has_properties: bool, is_slowed: bool, is_of_dags: bool, is_read: object
 ) -> None:
     """Refuse options that do not go with the file of a system."""
     is_execution = source is ForeignSystem.WFFORMAT
     says = "--check, --folder, --rescue and --rescue-of are for DAGs, and the first two for workflows of Oozie"
     _check_options(
-        ("--property is for files of Oozie", bool(properties) and source is not ForeignSystem.OOZIE),
+        ("--property and --config are for files of Oozie", has_properties and source is not ForeignSystem.OOZIE),
         ("--time-scale and --real are for executions: a workflow has no run times", is_slowed and not is_execution),
         (f"{says}; write --from dagman or --from oozie if this is one", is_execution and bool(is_of_dags or is_read)),
         ("--rescue and --rescue-of are for DAGs", source is ForeignSystem.OOZIE and is_of_dags),
@@ -187,16 +196,22 @@ class SubmitOptions(NamedTuple):
     as_json: bool
 
 
-def _hand_on(made: Made, file: str, output: Path | None, submission: SubmitOptions | None) -> None:
-    """Submit or write a workflow, once it is right."""
+def _parse(made: Made, file: str) -> Definition:
+    """Check the result of an import as a submission would be checked; raises InvalidWorkflow."""
     from warrener.values.problems import join
     from warrener.workflows.definition import Definition
+
+    return Definition.parse(
+        made.definition, place=lambda path: "--name" if path == ("workflow",) else f"{file}: {join(path)}"
+    )
+
+
+def _hand_on(made: Made, file: str, output: Path | None, submission: SubmitOptions | None) -> None:
+    """Submit or write a workflow, once it is right."""
     from warrener.workflows.python.builder import as_yaml
     from warrener_services.cli.runs.submit import submit_definition
 
-    definition = Definition.parse(
-        made.definition, place=lambda path: "--name" if path == ("workflow",) else f"{file}: {join(path)}"
-    )
+    definition = _parse(made, file)
     if submission:
         submit_definition(definition, **submission._asdict())
         return

@@ -14,6 +14,7 @@ from xml.parsers import expat
 from warrener.errors import InvalidWorkflow
 from warrener.files.folder import Line
 from warrener.values.problems import printable
+from warrener.workflows.imports.verdicts import Answer, Verdicts
 
 MAX_CHARACTERS = 1_000_000
 """Oozie takes 100,000 by default."""
@@ -95,3 +96,10 @@ class _Reader:
 
 def _local(name: str) -> str:
     return name.rpartition(":")[2]
+
+
+def check_namespace(root: Element, verdicts: Verdicts) -> None:
+    """Warn if the root element is in no namespace of Oozie. Oozie rejects such a file, so it cannot have run."""
+    if not any(value.startswith("uri:oozie:") for value in root.attributes.values()):
+        verdicts.take(root.line, str(root))
+        verdicts.judge(root.line, Answer.PARTLY, 'it has no xmlns="uri:oozie:…", so Oozie would reject this file')

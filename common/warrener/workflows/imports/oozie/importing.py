@@ -12,19 +12,30 @@ from warrener.files.folder import Folder, Line, Missing, Unreadable
 from warrener.values.json_text import Json
 from warrener.values.problems import printable
 from warrener.workflows.children import DEEPEST
+from warrener.workflows.fields.workflow import MAX_WORKFLOWS
 from warrener.workflows.imports.names import free_name, workflow_name
 from warrener.workflows.imports.oozie.deadlines import deadline_of
-from warrener.workflows.imports.oozie.document import Element, read_document
+from warrener.workflows.imports.oozie.document import Element, check_namespace, read_document
 from warrener.workflows.imports.oozie.expressions import Names, Untranslatable, as_template
 from warrener.workflows.imports.oozie.flow import Flow
 from warrener.workflows.imports.oozie.nodes import MAX_NODES, NodeReader, Sort
-from warrener.workflows.imports.oozie.parameters import FOLDER, Parameters, Property, read_properties
+from warrener.workflows.imports.oozie.parameters import (
+    FOLDER,
+    Parameters,
+    PathResolver,
+    Property,
+    PropertyLookup,
+    advice_for_path,
+    properties_in,
+    read_config,
+)
 from warrener.workflows.imports.oozie.reading import NoProgram, properties_of
 from warrener.workflows.imports.oozie.translation import SubWorkflow, Surroundings, Translation
 from warrener.workflows.imports.verdicts import Answer, Imported, Verdicts
 
 FILE = "workflow.xml"
 PROPERTIES = "job.properties"
+DEFAULTS = "config-default.xml"
 SUSPENDED = "oozie.suspend.on.nodes"
 
 _ASKED = re.compile(r"wf:actionData\(\s*(?:['\"]|&apos;|&quot;)([\w.-]+)")
@@ -32,11 +43,25 @@ _MOST_STEPS = 8
 """How many last steps of a path are tried for the file of a sub-workflow."""
 
 
-def import_oozie(file: str, folder: Folder, *, name: str | None = None) -> Imported:
-    """Translate a `workflow.xml` below a folder; raises InvalidWorkflow with all that is wrong in it and its files."""
+def import_oozie(
+    file: str, folder: Folder, *, name: str | None = None, given: Mapping[str, str] | None = None,
+    config: Mapping[str, Property] | None = None,
+) -> Imported:  # fmt: skip
+    """Translate a `workflow.xml` and the workflows that it runs.
+
+    Args:
+        file: The path of the file below `folder`.
+        folder: The directory in which all files are looked for.
+        name: The name of the result. By default it is that of the Oozie workflow.
+        given: Properties from the command line. They win over all others.
+        config: The properties of a file that replaces the `job.properties` beside `file`.
+
+    Raises:
+        InvalidWorkflow: With all problems of the files.
+    """
     importer = WorkflowImporter(folder, Verdicts())
     try:
-        app = importer.app(file, importer.job_properties(file))
+        app = importer.app(file, importer.job_properties(file, given or {}, config))
     except Missing:
         raise InvalidWorkflow([f"there is no file '{printable(file)}' in {folder.path}"]) from None
     importer.verdicts.check()
@@ -54,6 +79,8 @@ class App:
     definition: dict[str, Json]
     parameters: Parameters
     counts: dict[str, int]
+    consulted: Mapping[str, str | None]
+    """The properties of its caller on which the translation depends, with their values."""
 
 
 @dataclass
@@ -64,20 +91,25 @@ class WorkflowImporter:
     verdicts: Verdicts
     workflows: dict[str, Json] = field(default_factory=dict)
     """The definitions of sub-workflows, by name."""
-    _apps: dict[str, tuple[str, App]] = field(default_factory=dict)
-    """The sub-workflows with their names, by their files."""
+    _apps: dict[str, list[tuple[str, App]]] = field(default_factory=dict)
+    """The sub-workflows with their names, by file. A file has several if its callers give it different paths."""
     _open: list[str] = field(default_factory=list)
     """The files that are being translated, each run by the one before it."""
 
-    def app(self, file: str, given: Mapping[str, Property]) -> App:
-        """Translate a file; `given`: the properties of its runs. Raises Unreadable and InvalidWorkflow."""
+    def app(self, file: str, given: Mapping[str, Property], inherited: PropertyLookup = lambda _: None) -> App:
+        """Translate a file; raises Unreadable and InvalidWorkflow.
+
+        `given` are the defaults of its parameters, and `inherited` finds the properties that its caller sets.
+        """
         text = self.folder.read(file)
         root = read_document(text, self.folder.place(file).file)
         if root.name != "workflow-app":
             says = f"<{printable(root.name)}> is no workflow of Oozie: it begins with <workflow-app>"
             raise InvalidWorkflow([f"{root.line}: {says}"])
         self._open.append(file)
-        parameters = Parameters({**self._defaults(root), **given})
+        check_namespace(root, self.verdicts)
+        parameters = Parameters({**self._defaults(root, file), **given})
+        resolver = PathResolver(inherited, parameters)
         flow = self._flow(root)
         tasks: dict[str, Json] = {}
         if not self.verdicts.found_problems:
@@ -88,7 +120,9 @@ class WorkflowImporter:
                 frozenset(_ASKED.findall(text)),
                 frozenset(one.strip() for one in suspended.split(",")),
             )  # fmt: skip
-            tasks = Translation(flow, around, self.verdicts, lambda asked: self._sub_workflow(asked, file)).tasks()
+            tasks = Translation(
+                flow, around, self.verdicts, lambda asked: self._sub_workflow(asked, file, resolver)
+            ).tasks()
         self._open.pop()
         own = {"type": "string", "default": str(self.folder.path), "description": "The folder of the workflow"}
         definition: dict[str, Json] = {"params": {FOLDER: own, **parameters.written()}}
@@ -96,21 +130,20 @@ class WorkflowImporter:
             definition["defaults"] = deadline
         definition["tasks"] = tasks
         self._judge_properties(parameters)
-        return App(root.attributes.get("name", ""), definition, parameters, flow.counts)
+        return App(root.attributes.get("name", ""), definition, parameters, flow.counts, resolver.consulted)
 
-    def job_properties(self, file: str) -> dict[str, Property]:
-        """Read the properties beside a workflow, if there are any."""
-        beside = str(PurePosixPath(file).parent / PROPERTIES)
-        place = self.folder.place(beside)
-        try:
-            found = read_properties(self.folder.read(beside), place.file)
-        except Missing:
-            return {}
-        except Unreadable as fault:
-            self.verdicts.wrong(place, str(fault))
-            return {}
+    def job_properties(
+        self, file: str, given: Mapping[str, str], config: Mapping[str, Property] | None
+    ) -> dict[str, Property]:
+        """Return the properties of a submission: `given`, then `config` or else the `job.properties` beside `file`."""
+        found = dict(
+            read_config(str(PurePosixPath(file).parent / PROPERTIES), self.folder) if config is None else config
+        )
         for name, one in found.items():
             self.verdicts.take(one.line, f"{name}={one.value}")
+        for n, (name, value) in enumerate(given.items(), 1):
+            found[name] = Property(Line("-D", n), value)
+            self.verdicts.take(found[name].line, name)
         return found
 
     # ── the parts of a file that are no nodes ───────────────────────────────────────────────────────────────
@@ -132,14 +165,11 @@ class WorkflowImporter:
             self.verdicts.wrong(root.line, f'a workflow has one <start to="…"/>, and this one has {starts or "none"}')
         return Flow([reader.read(element) for element in elements], self.verdicts)
 
-    def _defaults(self, root: Element) -> dict[str, Property]:
-        """Return the values that `<parameters>` gives to properties."""
-        found: dict[str, Property] = {}
+    def _defaults(self, root: Element, file: str) -> dict[str, Property]:
+        """Return the default values of properties: from `<parameters>`, then from `config-default.xml`."""
+        found = read_config(str(PurePosixPath(file).parent / DEFAULTS), self.folder)
         for child in root.each("parameters"):
-            for element in child.each("property"):
-                name, value = element.first("name"), element.first("value")
-                if name is not None and value is not None:
-                    found[name.text] = Property(element.line, value.text)
+            found |= properties_in(child)
         return found
 
     def _shared(self, root: Element, parameters: Parameters) -> dict[str, str]:
@@ -167,41 +197,50 @@ class WorkflowImporter:
 
     # ── workflows within workflows ──────────────────────────────────────────────────────────────────────────
 
-    def _sub_workflow(self, asked: SubWorkflow, asking: str) -> dict[str, Json]:
+    def _sub_workflow(self, asked: SubWorkflow, asking: str, resolver: PathResolver) -> dict[str, Json]:
         """Return the section of a task that runs another workflow; raises NoProgram if there is none."""
         path = asked.body.first("app-path")
-        name, app = self.found(path.text if path else "", PurePosixPath(asking).parent, asked.body.line)
         settings = dict(properties_of(asked.body.first("configuration")))
         inherits = asked.body.first("propagate-configuration") is not None
+
+        def inherited(name: str) -> str | None:
+            if name in settings:
+                return resolver.fill(settings[name])
+            return resolver.value(name) if inherits else None
+
+        name, app = self.found(resolver.fill(path.text if path else ""), asking, asked.body.line, inherited)
         params: dict[str, Json] = {FOLDER: f"{{{{ params.{FOLDER} }}}}"}
         for theirs, ours in app.parameters.names.items():
             if theirs in settings:
                 params[ours] = as_template(settings[theirs], asked.names)
-            elif inherits and theirs not in app.parameters.known:
+            elif inherits and (theirs not in app.parameters.known or resolver.value(theirs) is not None):
                 params[ours] = f"{{{{ {asked.names.parameter(theirs)} }}}}"
             elif theirs not in app.parameters.known:
                 raise NoProgram(f"the workflow '{name}' needs the property '{printable(theirs)}', and nobody gives it")
         return {"workflow": name, "params": params}
 
-    def found(self, path: str, beside: PurePosixPath, line: Line, top: str = "") -> tuple[str, App]:
-        """Return the workflow at a path of Hadoop, whose last steps are looked for below the folder."""
-        for file in candidates(path, beside, top):
-            if file in self._apps:
-                return self._apps[file]
+    def found(self, path: str, asking: str, line: Line, inherited: PropertyLookup) -> tuple[str, App]:
+        """Return the name and the translation of the workflow at a Hadoop path, which the file `asking` names."""
+        for file in candidates(path, PurePosixPath(asking).parent, self.folder.path.name):
+            for name, app in self._apps.get(file, ()):
+                if all(inherited(key) == value for key, value in app.consulted.items()):
+                    return name, app
             if file in self._open or len(self._open) > DEEPEST:
                 way = " → ".join([*self._open[-5:], file])
                 raise InvalidWorkflow([f"{line}: workflows run one another in a circle, or too deep: {printable(way)}"])
+            if len(self.workflows) > MAX_WORKFLOWS:
+                raise InvalidWorkflow([f"{line}: an import has at most {MAX_WORKFLOWS} sub-workflows"])
             try:
-                app = self.app(file, {})
+                app = self.app(file, {}, inherited)
             except Missing:
                 continue
             except Unreadable as fault:
                 raise NoProgram(str(fault)) from fault
             name = free_name(workflow_name(app.name, "oozie"), self.workflows)
             self.workflows[name] = app.definition
-            self._apps[file] = name, app
+            self._apps.setdefault(file, []).append((name, app))
             return name, app
-        raise NoProgram(f"there is no workflow '{printable(path)}' below the folder; name the one of all with --folder")
+        raise NoProgram(f"there is no workflow '{printable(path)}' below the folder; {advice_for_path(path)}")
 
 
 _PARTS: Mapping[str, tuple[tuple[Answer, str], ...]] = {
@@ -216,7 +255,8 @@ def candidates(path: str, beside: PurePosixPath, top: str = "", file: str = FILE
 
     `top`: the name of the import's own folder, if the path may end in it. `file`: the name of the file in a folder.
     """
-    known = re.sub(r"\$\{[^}]*\}", "", path)
+    # Only the steps after the last unknown value say anything about the file.
+    unknown, _, known = path.rpartition("}") if "${" in path else ("", "", path)
     steps = [step for step in re.sub(r"^\w+://[^/]*", "", known).split("/") if step not in ("", ".", "..")]
     if steps and not steps[-1].endswith(".xml"):
         steps.append(file)
@@ -225,6 +265,8 @@ def candidates(path: str, beside: PurePosixPath, top: str = "", file: str = FILE
         yield from dict.fromkeys([str(beside / tail), str(tail)])
     if steps[-2:-1] == [top]:
         yield steps[-1]
+    if known.lstrip("/") == "".join(steps) != "" and ("wf:appPath()" in unknown or "/" not in path):
+        yield str(beside / steps[0])
 
 
 def no_output(action: str, _: str) -> str:

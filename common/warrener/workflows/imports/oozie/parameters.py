@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from warrener.errors import InvalidWorkflow
-from warrener.files.folder import Line
+from warrener.files.folder import Folder, Line, Missing, Unreadable
 from warrener.values.json_text import Json
+from warrener.values.problems import printable
 from warrener.workflows.imports.names import free_name
+from warrener.workflows.imports.oozie.document import Element, read_document
+from warrener.workflows.imports.oozie.expressions import Untranslatable
 
 FOLDER = "folder"
 """Our own parameter: the folder of the workflow."""
@@ -19,7 +22,9 @@ MAX_VALUE = 64 * 1024
 MAX_PARAMETERS = 1_000
 
 _ROUNDS = 20
+_MAX_NESTING = 10
 _NAMED = re.compile(r"\$\{([\w.-]{1,200})\}")
+_REFERENCE = re.compile(r"""\$\{\s*(?:([\w.-]{1,200})|wf:conf\(\s*['"]([\w.-]{1,200})['"]\s*\))\s*\}""")
 _ESCAPE = re.compile(r"\\(u[0-9a-fA-F]{4}|.)", re.DOTALL)
 _ESCAPED = {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}
 _KEY = re.compile(r"((?:\\.|[^\\:=\s])*)\s*[:=]?\s*(.*)", re.DOTALL)
@@ -50,6 +55,35 @@ def read_properties(text: str, file: str) -> dict[str, Property]:
         if key := _KEY.fullmatch(whole):
             found[_unescaped(key[1])] = Property(Line(file, start), _unescaped(key[2]).rstrip())
     return found
+
+
+def properties_in(configuration: Element) -> dict[str, Property]:
+    """Return the properties with values in a `<configuration>` or `<parameters>` element."""
+    every = ((one.first("name"), one.first("value")) for one in configuration.children)
+    return {name.text: Property(value.line, value.text) for name, value in every if name and value}
+
+
+def read_config(file: str, folder: Folder, *, required: bool = False) -> dict[str, Property]:
+    """Read a Java properties file, or a Hadoop XML configuration if its name ends with `.xml`.
+
+    Args:
+        file: The path of the file below `folder`.
+        folder: The directory that may be read.
+        required: Whether a missing file is an error. Otherwise it has no properties.
+
+    Raises:
+        InvalidWorkflow: The file cannot be read.
+    """
+    place = folder.place(file)
+    try:
+        text = folder.read(file)
+    except Unreadable as fault:
+        if isinstance(fault, Missing) and not required:
+            return {}
+        raise InvalidWorkflow([f"{place}: {fault}"]) from fault
+    return (
+        properties_in(read_document(text, place.file)) if file.endswith(".xml") else read_properties(text, place.file)
+    )
 
 
 def _unescaped(text: str) -> str:
@@ -105,3 +139,56 @@ class Parameters:
             name: {"type": "string"} if value is None else {"type": "string", "default": value}
             for name, value in values.items()
         }
+
+
+PropertyLookup = Callable[[str], str | None]
+"""Returns the value that the caller of a workflow gives to a property, or None."""
+
+
+@dataclass
+class PathResolver:
+    """Fills in properties during the import, for the paths of sub-workflows, which cannot wait for a run.
+
+    Attributes:
+        inherited: The values from the caller (a parent workflow or a coordinator). They win over the workflow's own.
+        parameters: The workflow's own properties.
+        consulted: The results of `inherited` so far. The translation is valid for any caller with the same values.
+    """
+
+    inherited: PropertyLookup
+    parameters: Parameters
+    consulted: dict[str, str | None] = field(default_factory=dict)
+    _values: dict[str, str | None] = field(default_factory=dict)
+
+    def value(self, name: str, depth: int = 0) -> str | None:
+        """Return the value of a property, or None if it has none; raises Untranslatable."""
+        if name not in self._values:
+            value = self.consulted[name] = self.inherited(name)
+            if value is None and name in self.parameters.known:
+                self.parameters.read.add(name)
+                value = self.fill(self.parameters.known[name].value, depth + 1)
+            self._values[name] = value
+        return self._values[name]
+
+    def fill(self, text: str, depth: int = 0) -> str:
+        """Replace the known properties in a text, also nested ones, and keep the rest; raises Untranslatable."""
+        size = len(text)
+
+        def replacement(found: re.Match[str]) -> str:
+            nonlocal size
+            name = found[1] or found[2]
+            if depth > _MAX_NESTING or size > MAX_VALUE:
+                raise Untranslatable(f"the property {printable(name)} refers to itself, or its value is too long")
+            value = self.value(name, depth)
+            size += len(value or "")
+            return found[0] if value is None else value
+
+        return _REFERENCE.sub(replacement, text)
+
+
+def advice_for_path(path: str) -> str:
+    """Say how to make a path findable: by giving its first unknown property a value, or by choosing another folder."""
+    if found := _REFERENCE.search(path):
+        name = printable(found[1] or found[2])
+        return f"the property {name} has no value: give it with -D {name}=VALUE, or name a file with --config"
+    return "use --folder to name the directory that contains all the applications"

@@ -4,38 +4,38 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
+from pathlib import PurePosixPath
 
 from warrener.errors import InvalidWorkflow
-from warrener.files.folder import Folder, Line, Unreadable
+from warrener.files.folder import Folder, Unreadable
 from warrener.values.json_text import Json
 from warrener.values.problems import join
 from warrener.workflows.definition import Definition
 from warrener.workflows.imports.names import free_name, workflow_name
 from warrener.workflows.imports.oozie.coordinators.coordinator import Coordinator, child_of, document_at, settings_of
 from warrener.workflows.imports.oozie.coordinators.scope import PropertyScope
-from warrener.workflows.imports.oozie.document import Element, read_document
+from warrener.workflows.imports.oozie.document import Element, check_namespace, read_document
 from warrener.workflows.imports.oozie.importing import WorkflowImporter, import_oozie
-from warrener.workflows.imports.oozie.parameters import Property
+from warrener.workflows.imports.oozie.parameters import Property, read_config
 from warrener.workflows.imports.verdicts import Answer, Imported, Verdicts
 
 _MOST_COORDINATORS = 1_000
 
 
-def import_application(file: str, folder: Folder, *, name: str | None = None, given: Mapping[str, str]) -> Imported:
-    """Translate a workflow, a coordinator or a bundle; `given` wins over `job.properties`. Raises InvalidWorkflow."""
+def import_application(
+    file: str, folder: Folder, *, name: str | None = None, given: Mapping[str, str],
+    config: Mapping[str, Property] | None = None,
+) -> Imported:  # fmt: skip
+    """Translate a workflow, a coordinator or a bundle. The arguments and errors are those of `import_oozie`."""
     try:
         root = read_document(folder.read(file), folder.place(file).file)
     except Unreadable as fault:
         raise InvalidWorkflow([f"{fault} in {folder.path}"]) from fault
     if root.name not in ("coordinator-app", "bundle-app"):
-        if given:
-            raise InvalidWorkflow([f"{root.line}: a workflow gets its properties by `warrener submit -p`, not by -D"])
-        return import_oozie(file, folder, name=name)
+        return import_oozie(file, folder, name=name, given=given, config=config)
     verdicts = Verdicts()
-    known = {**settings_of(root, "parameters"), **WorkflowImporter(folder, verdicts).job_properties(file)}
-    for n, (key, value) in enumerate(given.items(), 1):
-        known[key] = Property(Line("-D", n), value)
-        verdicts.take(known[key].line, key)
+    check_namespace(root, verdicts)
+    known = _defaults(root, file, folder) | WorkflowImporter(folder, verdicts).job_properties(file, given, config)
     scope = PropertyScope(known, verdicts)
     with scope.at(root):
         name = name or workflow_name(scope.attribute(root, "name"), "oozie")
@@ -48,6 +48,12 @@ def import_application(file: str, folder: Folder, *, name: str | None = None, gi
     for definition in imported.bundle or [imported.definition]:
         Definition.parse(definition, place=lambda path: f"{root.line}: {join(path)}")
     return imported
+
+
+def _defaults(root: Element, file: str, folder: Folder) -> dict[str, Property]:
+    """Return the default values of properties: from `<parameters>`, then from the default file beside `file`."""
+    name = "coord-config-default.xml" if root.name == "coordinator-app" else "bundle-config-default.xml"
+    return {**read_config(str(PurePosixPath(file).parent / name), folder), **settings_of(root, "parameters")}
 
 
 def _bundle(root: Element, file: str, folder: Folder, scope: PropertyScope, label: str) -> Imported:
@@ -78,7 +84,8 @@ def _bundle(root: Element, file: str, folder: Folder, scope: PropertyScope, labe
 def _member(element: Element, file: str, folder: Folder, scope: PropertyScope) -> Coordinator:
     scope.only(element, "app-path", "configuration")
     its_file, root = document_at(scope.filled(child_of(element, "app-path").text), file, folder, "coordinator-app")
-    known = {**settings_of(root, "parameters"), **scope.known}
+    check_namespace(root, scope.verdicts)
+    known = {**_defaults(root, its_file, folder), **scope.known}
     for name, one in settings_of(element, "configuration").items():
         scope.verdicts.take(one.line, f"{name}={one.value}")
         if one.value != f"${{{name}}}":

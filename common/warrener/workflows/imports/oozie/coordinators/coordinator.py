@@ -10,16 +10,22 @@ from pathlib import PurePosixPath
 from warrener.files.folder import Folder, Missing, Unreadable
 from warrener.values.json_text import Json
 from warrener.values.problems import printable
+from warrener.values.zones import zone_of
 from warrener.workflows.imports.names import free_name
 from warrener.workflows.imports.oozie.coordinators.inputs import DataEvents, InputWriter
 from warrener.workflows.imports.oozie.coordinators.instances import OozieDataset, instances_of, read_dataset
-from warrener.workflows.imports.oozie.coordinators.schedules import controls_of, times_of
+from warrener.workflows.imports.oozie.coordinators.schedules import (
+    CALENDAR_FUNCTIONS,
+    calendar_length,
+    controls_of,
+    times_of,
+)
 from warrener.workflows.imports.oozie.coordinators.scope import PropertyScope, constant
 from warrener.workflows.imports.oozie.deadlines import deadline_of
 from warrener.workflows.imports.oozie.document import Element, read_document
 from warrener.workflows.imports.oozie.expressions import Untranslatable
 from warrener.workflows.imports.oozie.importing import SUSPENDED, WorkflowImporter, candidates
-from warrener.workflows.imports.oozie.parameters import Parameters, Property
+from warrener.workflows.imports.oozie.parameters import Parameters, Property, advice_for_path, properties_in
 from warrener.workflows.imports.oozie.reading import NoProgram
 from warrener.workflows.imports.oozie.translation import ENDS
 from warrener.workflows.imports.stand_ins import stand_in
@@ -111,18 +117,23 @@ class Coordinator:
         scope, workflow = self._scope, child_of(action, "workflow")
         scope.only(action, "workflow", "info")
         scope.only(workflow, "app-path", "configuration")
-        path, beside = child_of(workflow, "app-path"), PurePosixPath(self._file).parent
+        path, settings = child_of(workflow, "app-path"), settings_of(workflow, "configuration")
+
+        def inherited(name: str) -> str | None:
+            one = settings.get(name) or scope.known.get(name)
+            return None if one is None else scope.filled(one.value)
+
         try:
-            name, app = self._importer.found(scope.filled(path.text), beside, path.line, self._folder.path.name)
+            name, app = self._importer.found(scope.filled(path.text), self._file, path.line, inherited)
         except NoProgram as fault:
             raise Untranslatable(str(fault)) from fault
         self.counts |= app.counts
-        settings, params = settings_of(workflow, "configuration"), {}
+        params = {}
         if SUSPENDED in {*settings, *scope.known}:
             scope.say(workflow, f"{SUSPENDED} is not passed on: leave it out, and write `approve: true`", Answer.NO)
         for theirs, one in settings.items():
             scope.verdicts.take(one.line, f"{theirs}={one.value}")
-            if theirs not in app.parameters.names:
+            if theirs not in app.parameters.names and theirs not in app.consulted:
                 scope.verdicts.judge(one.line, Answer.LEFT_OUT, "no task asks for it")
         known = {**app.parameters.known, **scope.known, **settings}
         for theirs, ours in app.parameters.names.items():
@@ -135,6 +146,8 @@ class Coordinator:
     def _call(self, function: str, arguments: list[str]) -> str | None:
         events = {"coord:dataIn": self._inputs.events, "coord:dataOut": self._outputs}.get(function)
         if events is None or len(arguments) != 1:
+            if function in CALENDAR_FUNCTIONS:
+                return calendar_length(function, arguments, zone_of(self._scope.attribute(self._root, "timezone")).key)
             return {"coord:actionId": "run.id", "coord:name": "run.workflow"}.get(function)
         if (name := constant(arguments[0])) not in events:
             raise Untranslatable(f"'{printable(name)}' is no <data-in> or <data-out> that was carried over")
@@ -150,8 +163,7 @@ def child_of(parent: Element, name: str) -> Element:
 
 def settings_of(parent: Element, part: str) -> Mapping[str, Property]:
     """Return the properties with values in `<configuration>` or `<parameters>`."""
-    every = ((one.first("name"), one.first("value")) for child in parent.each(part) for one in child.children)
-    return {name.text: Property(value.line, value.text) for name, value in every if name and value}
+    return {name: one for child in parent.each(part) for name, one in properties_in(child).items()}
 
 
 def document_at(path: str, asking: str, folder: Folder, sort: str) -> tuple[str, Element]:
@@ -165,4 +177,4 @@ def document_at(path: str, asking: str, folder: Folder, sort: str) -> tuple[str,
             raise Untranslatable(str(fault)) from fault
         if root.name == sort:
             return file, root
-    raise Untranslatable(f"there is no <{sort}> '{printable(path)}' below the folder; name another with --folder")
+    raise Untranslatable(f"there is no <{sort}> '{printable(path)}' below the folder; {advice_for_path(path)}")

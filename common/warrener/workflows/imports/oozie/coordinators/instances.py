@@ -8,14 +8,21 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from warrener.values.json_text import Json
-from warrener.values.zones import moment_in, stamp, zone_of
-from warrener.workflows.imports.oozie.coordinators.schedules import ENDS_OF, beginnings, grid_of
+from warrener.workflows.imports.oozie.coordinators.schedules import (
+    CALENDAR_FUNCTIONS,
+    ENDS_OF,
+    beginnings,
+    calendar_length,
+    grid_of,
+)
 from warrener.workflows.imports.oozie.coordinators.scope import (
     AS_OOZIE,
     NOMINAL,
     PropertyScope,
     constant,
     date_with,
+    integer,
+    read_time,
     unit_of,
     whole,
 )
@@ -87,13 +94,13 @@ def instances_of(event: Element, dataset: OozieDataset, scope: PropertyScope) ->
     if bool(first) != bool(last) or bool(first) == bool(event.first("instance")):
         raise Untranslatable("write either <instance>, or <start-instance> and <end-instance>")
     for begins, ends in [(first, last)] if first and last else [(one, one) for one in event.each("instance")]:
-        (function, start), (other, end) = _call(begins, scope), _call(ends, scope)
+        (function, start), (other, end) = _call(begins, dataset, scope), _call(ends, dataset, scope)
         if {function, other} & {"coord:latest", "coord:future"}:
             if function != other:
                 raise Untranslatable("latest() and future() have to stand at both ends of a range")
             if function == "coord:latest":
                 scope.say(begins, f"it is sought among the {_SOUGHT} instances up to the nominal time")
-            yield _existing(function, whole(start[0]), [*map(whole, end)], dataset)
+            yield _existing(function, whole(constant(start[0])), [whole(constant(one)) for one in end], dataset)
             continue
         since = _time(function, start, dataset)
         if begins is ends and function != "coord:current":  # only the start of a range moves on to the next instance
@@ -101,34 +108,42 @@ def instances_of(event: Element, dataset: OozieDataset, scope: PropertyScope) ->
         yield Instances(dataset, f"{_time(other, end, dataset)} | back_to({since}, params.{dataset.param})")
 
 
-def _call(element: Element, scope: PropertyScope) -> tuple[str, list[str]]:
-    """Return the function of an instance, with the values of its arguments."""
-    calls = []
+def _call(element: Element, dataset: OozieDataset, scope: PropertyScope) -> tuple[str, list[str]]:
+    """Return the function of an instance, with the expressions of its arguments.
+
+    Each call is replaced by a placeholder before the text is evaluated, so that a condition can choose among several.
+    """
+    calls: dict[str, tuple[str, list[str]]] = {}
 
     def note(name: str, arguments: list[str]) -> str | None:
+        if name in CALENDAR_FUNCTIONS:
+            return calendar_length(name, arguments, dataset.grid["zone"])
         if not arguments or not re.fullmatch("coord:(current|offset|absolute|latest|future|endOf.*)", name):
             return None
-        calls.append((name, [*map(constant, arguments)]))
-        return "''"
+        placeholder = f"\x01{len(calls)}"
+        calls[placeholder] = name, arguments
+        return quoted(placeholder)
 
     scope.verdicts.take(element.line, str(element))
     text = scope.text(element.text, note)
-    if len(calls) + bool(text) != 1:
+    if text in calls:
+        return calls[text]
+    if not text or "\x01" in text:
         raise Untranslatable("an instance is a time, or one function such as ${coord:current(0)}")
-    return calls[0] if calls else ("coord:absolute", [text])
+    return "coord:absolute", [quoted(text)]
 
 
 def _time(function: str, arguments: list[str], dataset: OozieDataset) -> str:
     zone = dataset.grid["zone"]
     match function, arguments:
         case "coord:current", [number]:
-            return f"{NOMINAL} | step({whole(number)}, params.{dataset.param})"
+            return f"{NOMINAL} | step({integer(number)}, params.{dataset.param})"
         case "coord:offset", [number, unit]:
-            return f"{NOMINAL} | shift({whole(number)}, '{unit_of(unit)}', '{zone}')"
+            return f"{NOMINAL} | shift({integer(number)}, '{unit_of(constant(unit))}', '{zone}')"
         case "coord:absolute", [time]:
-            return quoted(stamp(moment_in(time, zone_of("UTC"))))
+            return quoted(read_time(constant(time)))
         case _, [number] if function in ENDS_OF:
-            return f"{NOMINAL} | step({whole(number) + 1}, {beginnings(ENDS_OF[function], zone)})"
+            return f"{NOMINAL} | step({whole(constant(number)) + 1}, {beginnings(ENDS_OF[function], zone)})"
     raise Untranslatable(f"{function}() takes other arguments")
 
 

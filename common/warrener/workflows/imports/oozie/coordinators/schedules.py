@@ -3,23 +3,28 @@
 from __future__ import annotations
 
 import re
-from datetime import datetime
+from datetime import datetime, timedelta
 
 from warrener.errors import InvalidWorkflow
+from warrener.rules.retries import LONGEST
 from warrener.rules.time.cron import read_cron
 from warrener.rules.time.schedule import MOST_WAITING
 from warrener.values.json_text import Json
 from warrener.values.problems import printable
-from warrener.values.zones import zone_of
-from warrener.workflows.imports.oozie.coordinators.scope import PropertyScope, constant, unit_of, whole
+from warrener.values.zones import YEARS, zone_of
+from warrener.workflows.imports.oozie.coordinators.scope import NOMINAL, PropertyScope, constant, unit_of, whole
 from warrener.workflows.imports.oozie.document import Element
 from warrener.workflows.imports.oozie.expressions import Untranslatable
+from warrener.workflows.imports.verdicts import Answer
 from warrener.workflows.templates.times import step
+from warrener.workflows.time.fields import MOST_RUNS
 
 ENDS_OF = {"coord:endOfDays": "days", "coord:endOfWeeks": "weeks", "coord:endOfMonths": "months"}
+CALENDAR_FUNCTIONS = ("coord:daysInMonth", "coord:hoursInDay")
 _STEPS = {f"coord:{unit}": unit for unit in ("minutes", "hours", "days", "months")} | ENDS_OF
 _A_FIRST_SUNDAY = "1995-01-01"
 _MINUTES = {"minutes": 1, "hours": 60, "days": 24 * 60, "weeks": 7 * 24 * 60}
+_LONGEST_MINUTES = LONGEST // timedelta(minutes=1)
 _IN_ALL_MONTHS = 28
 _LAST_VALUES = (59, 23, 31, 12, 6)
 _EXECUTIONS = {
@@ -31,6 +36,18 @@ _EXECUTIONS = {
 def beginnings(unit: str, zone: str) -> dict[str, Json]:
     """Return the grid on which the days, weeks or months of a zone begin."""
     return {"every": 1, "unit": unit, "anchor": _A_FIRST_SUNDAY, "zone": zone}
+
+
+def calendar_length(function: str, arguments: list[str], zone: str) -> str:
+    """Return the expression for one of `CALENDAR_FUNCTIONS`, whose argument counts from the nominal time in a zone."""
+    if len(arguments) != 1:
+        raise Untranslatable(f"{function}() takes one argument")
+    number = whole(constant(arguments[0]))
+    if function == "coord:daysInMonth":
+        next_month = f"{NOMINAL} | step({number + 1}, {beginnings('months', zone)})"
+        return f"{next_month} | shift(-1, 'days', '{zone}') | date('%d') | int"
+    start, end = (f"{NOMINAL} | step({n}, {beginnings('days', zone)})" for n in (number, number + 1))
+    return f"({end} | back_to({start}, {beginnings('hours', zone)}) | length) - 1"
 
 
 def grid_of(element: Element, anchor: str, scope: PropertyScope) -> dict[str, Json]:
@@ -52,9 +69,14 @@ def _frequency(name: str, arguments: list[str]) -> str | None:
 def times_of(root: Element, scope: PropertyScope) -> dict[str, Json]:
     """Return the fields that say when a coordinator fires; raises InvalidWorkflow if no schedule does the same."""
     bounds = {}
-    for theirs, ours in (("start", "from"), ("end", "until")):
-        with scope.at(root):
-            bounds[ours] = scope.moment(root, theirs)
+    with scope.at(root):
+        bounds["from"] = scope.moment(root, "start")
+    with scope.at(root):
+        year = re.match(r"[0-9]{4,9}(?=-)", scope.attribute(root, "end"))
+        if year and int(year[0]) > YEARS[-1]:  # Oozie requires an end, so a far year is the way to write "never"
+            scope.say(root, f"its end is after the year {YEARS[-1]}, so the schedule has no end", Answer.LEFT_OUT)
+        else:
+            bounds["until"] = scope.moment(root, "end")
     try:
         if " " in (frequency := scope.attribute(root, "frequency", _frequency)):
             if scope.attribute(root, "timezone") != "UTC":
@@ -110,10 +132,10 @@ def controls_of(root: Element, scope: PropertyScope) -> tuple[dict[str, Json], d
                 if child.name == "execution":
                     order = _execution(child, text, scope)
                 elif child.name == "concurrency":
-                    fields["overlap"] = "allow" if whole(text) < 0 else whole(text)
+                    fields["overlap"] = whole(text) if 0 <= whole(text) <= MOST_RUNS else "allow"
                 elif child.name == "throttle":
                     fields["max_waiting"] = _throttle(child, whole(text), scope)
-                elif whole(text) >= 0:
+                elif 0 <= whole(text) <= _LONGEST_MINUTES:  # a longer timeout is a way to write "none"
                     waits = {"timeout": f"{whole(text) or 1}m"}
                     scope.say(child, "it counts from the start of the run, and is a minute at least")
         if "overlap" in order and fields["overlap"] != 1:

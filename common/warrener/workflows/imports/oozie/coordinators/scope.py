@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 
 from warrener.values.problems import printable
-from warrener.values.zones import moment_in, stamp, zone_of
+from warrener.values.zones import DAY, moment_in, stamp, zone_of
 from warrener.workflows.imports.oozie.document import Element
 from warrener.workflows.imports.oozie.expressions import Names, Untranslatable, Value, as_expression, quoted
 from warrener.workflows.imports.oozie.importing import no_output
@@ -91,7 +91,7 @@ class PropertyScope:
         return self.text(element.attributes[name], more)
 
     def moment(self, element: Element, name: str) -> str:
-        return stamp(moment_in(self.attribute(element, name), zone_of("UTC")))
+        return read_time(self.attribute(element, name))
 
     def _property(self, name: str) -> str:
         if name not in self.known:
@@ -109,7 +109,7 @@ class PropertyScope:
             case "coord:nominalTime", []:
                 return f"{NOMINAL} | {AS_OOZIE}"
             case "coord:dateOffset", [time, number, unit]:
-                return f"{time} | shift({whole(constant(number))}, '{unit_of(constant(unit))}') | {AS_OOZIE}"
+                return f"{time} | shift({integer(number)}, '{unit_of(constant(unit))}') | {AS_OOZIE}"
             case "coord:formatTime", [time, form]:
                 return f"{time} | {_date_filter(constant(form))}"
         return None
@@ -126,9 +126,20 @@ def constant(expression: str) -> str:
 
 def whole(text: str) -> int:
     """Read a whole number; a division leaves `.0` behind one."""
-    if not re.fullmatch(r"-?[0-9]{1,9}(\.0)?", text):
+    if not re.fullmatch(r"-?[0-9]{1,10}(\.0)?", text):
         raise Untranslatable(f"expected a whole number, got '{printable(text)}'")
     return int(text.removesuffix(".0"))
+
+
+def integer(expression: str) -> str:
+    """Return the expression of a whole number, computed now unless it depends on the run."""
+    return f"({expression}) | int" if compile_expression(expression).asks.run else str(whole(constant(expression)))
+
+
+def read_time(text: str) -> str:
+    """Read a time of Oozie, where 24:00 is the end of a day, and write it in UTC; raises ValueError."""
+    midnight = text.replace("T24:00", "T00:00")
+    return stamp(moment_in(midnight, zone_of("UTC")) + (midnight != text) * DAY)
 
 
 def unit_of(text: str) -> str:
