@@ -40,13 +40,26 @@ def checked_out(source: str) -> Iterator[tuple[Path, str]]:
 
 
 def ignored_in(folder: Path) -> set[str]:
-    """Return the paths below a folder that git ignores; none outside a repository, or without git."""
+    """Return the paths below a directory that git ignores, without those inside submodules and nested repositories.
+
+    Args:
+        folder: An absolute path without symbolic links.
+
+    Returns:
+        Paths relative to it; none if it is not in a repository.
+
+    Raises:
+        Refused: It is in a repository, and git ignores all of it or cannot tell. Ignored files may be secrets.
+    """
+    advice = "repair the repository, or copy the files that the jobs need to a directory outside it"
     try:
         said = _git(folder, "ls-files", "-z", "--others", "--ignored", "--exclude-standard", "--directory")
     except Refused as error:
-        if (folder / ".git").exists():  # ignored files may be secrets
-            raise Refused(f"git cannot tell which files of {folder} it ignores: {error}") from None
+        if any(os.path.lexists(one / ".git") for one in (folder, *folder.parents)):
+            raise Refused(f"git cannot tell which files of {folder} it ignores: {error}; {advice}") from None
         return set()
+    if "./" in said.split("\0"):
+        raise Refused(f"git ignores all of {folder}; stop ignoring it, or make it a repository with `git init`")
     return {name.rstrip("/") for name in said.split("\0")}
 
 

@@ -120,6 +120,8 @@ def _names(folder: Path) -> Iterator[str]:
                 continue
             if path.is_dir() and not path.is_symlink():
                 left.append(path)
+                if os.path.lexists(path / ".git"):  # the outer repository does not look inside
+                    ignored |= {f"{name}/{inner}" for inner in ignored_in(path)}
             elif (files := files + 1) > MOST_FILES:
                 raise Refused(f"a pack has {MOST_FILES:,} files at most, and {name} is one more; {_LEAVE_OUT}")
             else:

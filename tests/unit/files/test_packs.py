@@ -101,3 +101,31 @@ def test_a_commit_is_packed_as_it_was_by_any_of_its_names(tmp_path: Path) -> Non
         with pytest.raises(Refused) as told, luggage_of(wrong, None):
             pass
         assert "hush" not in str(told.value)
+
+
+@pytest.mark.parametrize("outer", ["submodule", "nested", "no repository"])
+def test_files_that_an_inner_repository_ignores_are_left_out(tmp_path: Path, outer: str) -> None:
+    inner = filled(tmp_path / "deep/lib", "a.py", "keys/prod.pem")
+    (inner / ".gitignore").write_text("*.pem\n")
+    for words in ("init", "add .", "commit -m one"):
+        git(inner, *words.split())
+    if outer != "no repository":
+        git(tmp_path, "init")
+    if outer == "submodule":
+        git(tmp_path, "add", "deep/lib")
+    assert [file.name for file in files_in(pack(tmp_path).content)] == ["deep/lib/.gitignore", "deep/lib/a.py"]
+
+
+@pytest.mark.parametrize("packed", [".", "lib", "lib/jobs"])
+def test_nothing_is_packed_where_git_cannot_tell(tmp_path: Path, packed: str) -> None:
+    filled(tmp_path, "lib/jobs/prod.pem", "lib/.git")
+    with pytest.raises(Refused, match="git cannot tell"):
+        pack(tmp_path / packed)
+
+
+def test_directory_that_git_ignores_entirely_is_not_packed(tmp_path: Path) -> None:
+    filled(tmp_path, "keys/prod.pem")
+    (tmp_path / ".gitignore").write_text("keys\n")
+    git(tmp_path, "init")
+    with pytest.raises(Refused, match="ignores"):
+        pack(tmp_path / "keys")
