@@ -74,6 +74,8 @@ class Assignment:
     """The resources that it has used, if the performer has measured them."""
     progress: Reached | None = None
     """How far the work is, by its own words; moments are on the monotonic clock."""
+    redact: Callable[[str], str] | None = field(default=None, repr=False)
+    """Hides the attempt's secrets in a text. The worker applies it to the message of the report."""
 
     @property
     def ref(self) -> AttemptRef:

@@ -22,6 +22,8 @@ from warrener.ids import AttemptRef
 from warrener.messages.usage import Asked
 from warrener.targets import attempt_folder, local
 from warrener.targets.record import RecordReader
+from warrener.worker.attempt import Work
+from warrener.worker.performing import Running
 from warrener_services.job_submission.whole_logs import WholeLogs
 
 WAIT_FOR_GO = "while [ ! -e go ]; do sleep 0.02; done"
@@ -450,3 +452,15 @@ async def test_this_host_has_no_partition_to_choose(worker):
     failed = await worker.failure(worker.assignment("true", options={"partition": "gpu"}))
     assert failed.cause is Cause.REFUSED
     assert str(failed) == "it chooses a partition, and its worker has no batch system; remove `options`"
+
+
+@pytest.mark.parametrize(
+    "script", ['mkfifo "o/$X"', 'ln -s "/$X" o/link', f'mkfifo "o/{"a" * 185}$X"'], ids=["pipe", "link", "long name"]
+)
+async def test_secret_in_a_file_name_does_not_reach_the_report(worker, script):
+    worker.hide("db", "canary-of-the-database")
+    assignment = worker.assignment(f"mkdir o; {script}", env={"X": "secret://db"}, outputs=["o"])
+    work = Work(assignment, assignment.ref, 0.0, claimed=True)
+    await Running(worker.performer).perform(work)
+    assert "***" in work.ending.message
+    assert "canary" not in work.ending.message

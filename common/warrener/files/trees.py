@@ -382,4 +382,5 @@ def _copy(source: int, target: int, at: int, end: int) -> None:
 
 
 def _refused(what: str, instead: str) -> TaskFailed:
-    return TaskFailed(Cause.ERROR, f"{what[:_SHOWN]}; {instead}")
+    # The text is not shortened here: a name may contain a secret, and half of one would escape the redaction.
+    return TaskFailed(Cause.ERROR, f"{what}; {instead}")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import json
 import traceback
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import dropwhile
 from pathlib import Path
 from typing import NamedTuple
@@ -196,6 +196,12 @@ def remarked(ending: Ending, remark: str) -> Ending:
     first, line_end, rest = ending.message.partition("\n")
     message = f"{first}; {remark}{line_end}{rest}"[:MAX_MESSAGE]
     return ending._replace(message=message, bytes=FIXED_BYTES + 6 * len(message))
+
+
+def redacted(ending: Ending, redact: Callable[[str], str]) -> Ending:
+    """Hide secrets in the message of an ending, whichever part of the worker wrote it."""
+    message = redact(ending.message)[:MAX_MESSAGE]
+    return ending._replace(message=message, bytes=ending.bytes + 6 * max(0, len(message) - len(ending.message)))
 
 
 def clean(text: str) -> str:

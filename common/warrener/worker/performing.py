@@ -163,6 +163,8 @@ def _close(work: Work) -> None:
             work.ending = endings.measured(work.ending, assignment.used, as_sent(assignment.progress))
         if assignment.remark:
             work.ending = endings.remarked(work.ending, assignment.remark)
+        if assignment.redact is not None:
+            work.ending = endings.redacted(work.ending, assignment.redact)
     work.over = True
     work.assignment.log = unheard
 

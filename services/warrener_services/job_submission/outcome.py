@@ -37,7 +37,7 @@ def output_of(
     `part` is the cause if another part than the main command has decided.
     This waits for the place of the output.
     """
-    _check_its_place(ended, redaction)
+    _check_its_place(ended)
     if isinstance(ended, Lost):
         ended = Ended(-signal.SIGKILL, 0.0, error=ended.why)
     if ended.stopped == "timeout":
@@ -47,7 +47,7 @@ def output_of(
     if ended.stopped is not None:
         _fail(Cause.CANCELLED, f"it was stopped: {ended.stopped}", ended, last_lines)
     if ended.error is not None:
-        _fail(part or Cause.ERROR, redaction.text(ended.error), ended, last_lines)
+        _fail(part or Cause.ERROR, ended.error, ended, last_lines)
     if ended.exit_code != 0 and ended.out_of_memory:
         _fail(Cause.OOM, _how_memory_ran_out(resources), ended, last_lines)
     if ended.exit_code != 0:
@@ -55,12 +55,12 @@ def output_of(
     return redaction.json(_read_output(recorded, ended))
 
 
-def _check_its_place(ended: Ended | Lost, redaction: Redaction) -> None:
+def _check_its_place(ended: Ended | Lost) -> None:
     """Fail a job that its place has lost, or will never run."""
     if isinstance(ended, Lost) and ended.by_its_place:
-        raise TaskFailed(Cause.LOST, redaction.text(ended.why))
+        raise TaskFailed(Cause.LOST, ended.why)
     if isinstance(ended, Ended) and ended.stopped == "refused":
-        raise TaskFailed(Cause.REFUSED, redaction.text(ended.error or "its place will never run it"))
+        raise TaskFailed(Cause.REFUSED, ended.error or "its place will never run it")
 
 
 def _fail(cause: Cause, what: str, ended: Ended, last_lines: str) -> NoReturn:

@@ -108,13 +108,15 @@ class JobPerformer:
         assignment.remark = assignment.site.remark(assignment.order.run)
         assignment.runs_since_s = float("inf")  # its files take their time
         job = await self._prepare(assignment)
+        redaction = Redaction(job.secrets.values()) if job.secrets else _NO_SECRETS
+        assignment.redact = redaction.message
         section = assignment.section(JobSection)
         if section.names_files and assignment.ref not in self._started:
             await self._carried.bring(assignment.order, section.inputs, partial(tell_wait, assignment), section.code)
             crash_point("worker.filled")
         elif assignment.ref not in self._started:
             await self._carried.bring_code(assignment.order, section, partial(tell_wait, assignment))
-        redaction = self._redactions[assignment.ref] = Redaction(job.secrets.values()) if job.secrets else _NO_SECRETS
+        self._redactions[assignment.ref] = redaction
         del section  # thousands may wait at their target for days
         started = await self._start(assignment, job)
         crash_point("worker.started")

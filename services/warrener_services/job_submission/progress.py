@@ -25,6 +25,8 @@ _EVERY_S: Final = 2.0
 
 def tell_wait(assignment: Assignment, reason: str, *, down: bool = False) -> None:
     """Show what a job waits for, in the place of its progress; `down`: its target is out of reach."""
+    if assignment.redact is not None:
+        reason = assignment.redact(reason)
     words = plain(reason)
     if len(reason) > MOST_WORDS:
         words = f"{words[: MOST_WORDS - 1].rsplit(' ', 1)[0]}…"

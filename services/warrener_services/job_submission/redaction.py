@@ -31,6 +31,12 @@ class Redaction:
     def text(self, text: str) -> str:
         return self._pattern.sub(_HIDDEN, text) if self._pattern else text
 
+    def message(self, text: str) -> str:
+        """Redact a text that may have been truncated in the middle of a secret."""
+        text = self.text(text)
+        cut = self.held_back(text)
+        return text[:-cut] + _HIDDEN if cut >= _LEAST else text
+
     def json(self, value: Json) -> Json:
         if not self._pattern:
             return value

@@ -9,6 +9,7 @@ import pytest
 from warrener.errors import Cause, TaskFailed
 from warrener.kinds import MAX_OUTPUT_BYTES
 from warrener.target import Ended, Lost
+from warrener.targets import attempt_folder
 from warrener.targets.record import RecordReader
 from warrener_services.job_submission.outcome import output_of
 from warrener_services.job_submission.redaction import Redaction
@@ -16,8 +17,16 @@ from warrener_services.job_submission.redaction import Redaction
 NOTHING_SECRET = Redaction([])
 
 
+def output_file(folder):
+    file = attempt_folder.output_of(folder / "attempts/a")
+    file.parent.mkdir(parents=True, exist_ok=True)
+    return file
+
+
 def outcome(folder, ended=None, last_lines=""):
-    return output_of(ended or Ended(0, 1.0), RecordReader(folder), last_lines, NOTHING_SECRET, timeout_s=5.0)
+    return output_of(
+        ended or Ended(0, 1.0), RecordReader(folder / "attempts/a"), last_lines, NOTHING_SECRET, timeout_s=5.0
+    )
 
 
 def failure(folder, ended=None, last_lines=""):
@@ -37,7 +46,7 @@ def test_a_job_without_a_timeout_can_run_out_of_time_at_its_place(tmp_path):
 
 
 def test_the_output_is_what_the_command_wrote(tmp_path):
-    (tmp_path / "output.json").write_text('{"rows": [1, 2.5, null, "ü", "\\u0000"]}')
+    output_file(tmp_path).write_text('{"rows": [1, 2.5, null, "ü", "\\u0000"]}')
     assert outcome(tmp_path) == {"rows": [1, 2.5, None, "ü", "\0"]}
 
 
@@ -77,20 +86,20 @@ def test_a_failure_says_why_and_ends_with_what_was_printed(tmp_path, ended, caus
     ],
 )
 def test_a_bad_output_is_an_error_that_says_where(tmp_path, raw, words):
-    (tmp_path / "output.json").write_bytes(raw)
+    output_file(tmp_path).write_bytes(raw)
     failed = failure(tmp_path)
     assert failed.cause is Cause.ERROR
     assert words in str(failed)
 
 
 def test_an_output_that_is_no_file_does_not_hang(tmp_path):
-    os.mkfifo(tmp_path / "output.json")
+    os.mkfifo(output_file(tmp_path))
     assert "it is not a file" in str(failure(tmp_path))
-    (tmp_path / "output.json").unlink()
-    (tmp_path / "output.json").mkdir()
+    output_file(tmp_path).unlink()
+    output_file(tmp_path).mkdir()
     assert "it is not a file" in str(failure(tmp_path))
 
 
 def test_an_output_that_is_a_link_is_not_followed(tmp_path):
-    (tmp_path / "output.json").symlink_to("/etc/hostname")
+    output_file(tmp_path).symlink_to("/etc/hostname")
     assert "cannot be read" in str(failure(tmp_path))

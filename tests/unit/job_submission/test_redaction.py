@@ -67,3 +67,7 @@ def test_the_longer_of_two_secrets_is_hidden_whole():
 
 def test_nul_is_no_text():
     assert RedactedText(Redaction([])).feed(b"a\0b") == "a\ufffdb"
+
+
+def test_message_that_was_truncated_within_a_secret_is_redacted():
+    assert Redaction(["canary-of-the-database"]).message("no file canary-of-the") == "no file ***"
