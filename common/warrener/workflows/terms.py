@@ -6,14 +6,24 @@ They come from the targets file when a run is planned, and stay with the job. Pu
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from datetime import timedelta
 from typing import NamedTuple
 
-from warrener.rules.retries import duration_text
+from pydantic import TypeAdapter, ValidationError
+
+from warrener.rules.retries import PositiveDuration, duration_text
 from warrener.values.json_text import Json
 from warrener.values.problems import Path, Problem
 from warrener.values.sizes import binary_size_text
+from warrener.workflows.sections import AfterSection, CheckpointSection
 
 _OF_BYTES = frozenset({"memory", "disk"})
+_DURATION: TypeAdapter[timedelta] = TypeAdapter(PositiveDuration)
+_EXTRA_TIMES = (
+    ("after", "timeout", AfterSection.model_fields["timeout"].default),
+    ("checkpoint", "grace", CheckpointSection.model_fields["grace"].default),
+)
 
 
 class JobTerms(NamedTuple):
@@ -27,7 +37,9 @@ class JobTerms(NamedTuple):
     defaults: Mapping[str, float] = {}
     largest: Mapping[str, float] = {}
     longest_s: float | None = None
-    """How long a job may run. Its timeout is checked with its policy."""
+    """How long all parts of a job together may run."""
+    timeout_s: float = 0.0
+    """The longest timeout that an attempt of this job can have."""
     refusal: str = ""
     """Why the target does not take the job."""
 
@@ -46,7 +58,7 @@ def settled(body: Mapping[str, Json], terms: JobTerms, path: Path, problems: lis
         settled["argv"] = [*terms.command, *body.get("args", ())]
     resources = {**terms.defaults, **body.get("resources", {})}
     problems.extend(too_much(resources, terms, path))
-    problems.extend(_too_long(body, terms, path))
+    problems.extend(total_time_problems(body, terms, path))
     problems.extend(_wrong_tasks(resources, terms, path))
     if "gpu" in body.get("options", ()) and not resources.get("gpus"):
         says = "it chooses a kind of GPU, and asks for none; add `gpus` to its `resources`"
@@ -78,13 +90,33 @@ def _wrong_tasks(resources: Mapping[str, Json], terms: JobTerms, path: Path) -> 
         yield Problem(place, f"{tasks} is more than a job may have on {terms.target}: 1 for each of its nodes")
 
 
-def _too_long(body: Mapping[str, Json], terms: JobTerms, path: Path) -> Iterator[Problem]:
-    """Yield the times beside the timeout of a job that are longer than it may run."""
-    for part, name in (("after", "timeout"), ("checkpoint", "grace")):
-        asked_s = body.get(part, {}).get(name, 0)
-        if terms.longest_s is not None and asked_s > terms.longest_s:
-            says = f"{duration_text(asked_s)} is longer than a job may run on {terms.target}"
-            yield Problem((*path, part, name), f"{says}: {duration_text(terms.longest_s)}")
+def extra_time_s(section: Mapping[str, Json]) -> float:
+    """Return how many seconds a job may run beyond its timeout, as far as that counts towards its target's limit.
+
+    The default values of `after.timeout` and `checkpoint.grace` are a fixed margin and do not count, so that a job can
+    ask for exactly the limit. Neither do values that still contain templates.
+
+    Args:
+        section: The `job` section, as written or rendered.
+    """
+    total_s = 0.0
+    for part, name, default in _EXTRA_TIMES:
+        if isinstance(fields := section.get(part), Mapping) and name in fields:
+            with suppress(ValidationError):
+                total_s += max(0.0, (_DURATION.validate_python(fields[name]) - default).total_seconds())
+    return total_s
+
+
+def total_time_problems(section: Mapping[str, Json], terms: JobTerms, path: Path) -> Iterator[Problem]:
+    """Yield a problem if all parts of a job together may run longer than its target allows."""
+    extra_s = extra_time_s(section)
+    if terms.longest_s is not None and terms.timeout_s <= terms.longest_s < terms.timeout_s + extra_s:
+        says = (
+            f"its timeout of {duration_text(terms.timeout_s)}, after.timeout and checkpoint.grace together are"
+            f" {duration_text(terms.timeout_s + extra_s - terms.longest_s)} longer than a job may run on {terms.target}"
+            f" ({duration_text(terms.longest_s)}); lower one of them"
+        )
+        yield Problem(path, says)
 
 
 def _amount(name: str, value: float) -> str:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
+from datetime import timedelta
 
 from pydantic import ValidationError
 
@@ -25,7 +26,7 @@ from warrener.workflows.planning import MAX_PLAN_BYTES, Plan, TaskPlan
 from warrener.workflows.resources import AskedResources
 from warrener.workflows.sections import OPEN
 from warrener.workflows.targets_file.described import Described, TargetFields, amounts
-from warrener.workflows.terms import JobTerms, settled, too_much
+from warrener.workflows.terms import JobTerms, extra_time_s, settled, too_much, total_time_problems
 
 
 def fitted(plan: Plan, described: Described, *, late: bool = False) -> Plan:
@@ -99,7 +100,7 @@ class _Fitting:
     late: bool
     problems: list[Problem] = field(default_factory=list)
     _made: dict[tuple[int, int], TaskPlan] = field(default_factory=dict)
-    _policies: dict[tuple[int, str], tuple[Policy, str]] = field(default_factory=dict)
+    _policies: dict[tuple[int, str, float], tuple[Policy, str]] = field(default_factory=dict)
 
     def fit(self, task: TaskPlan) -> TaskPlan:
         """Return a job as its target takes it."""
@@ -129,9 +130,10 @@ class _Fitting:
         return replace(task, section=section, text=compact(section), policy=policy, policy_text=policy_text)
 
     def _policy(self, task: TaskPlan, name: str) -> tuple[Policy, str]:
-        key = (id(task.policy), name)
+        extra_s = extra_time_s(task.section.get("template", task.section))
+        key = (id(task.policy), name, extra_s)
         if key not in self._policies:
-            policy = _policy(task.policy, self.described.target(name) or TargetFields())
+            policy = _policy(task.policy, self.described.target(name) or TargetFields(), extra_s)
             self._policies[key] = policy, policy.model_dump_json(exclude_defaults=True)
         return self._policies[key]
 
@@ -158,10 +160,12 @@ def _terms(task: TaskPlan, described: Described, problems: list[Problem]) -> Job
     terms = JobTerms(
         name, there.argv if there else (), target.init, there.modules if there else (),
         target.usual, target.most if described else {}, target.longest_s,
+        _longest_timeout_s(task.policy, target, extra_time_s(written)),
     )  # fmt: skip
     problems.extend(_wrong_options(written.get("options") or {}, name, target, path))
     problems.extend(too_much(_known(written.get("resources")), terms, path))
     problems.extend(_too_long(task, name, target))
+    problems.extend(total_time_problems(written, terms, path))
     return terms
 
 
@@ -209,21 +213,31 @@ def _too_long(task: TaskPlan, name: str, target: TargetFields) -> Iterator[Probl
         yield Problem((*path, "retry", "grow", "memory"), says)
 
 
+def _longest_timeout_s(policy: Policy, target: TargetFields, extra_s: float) -> float:
+    """Return the longest timeout that an attempt can have on a target, after all growth; 0 without a timeout."""
+    policy = _policy(policy, target, extra_s)
+    first_s, grow = policy.timeout_s or 0.0, policy.retry.grow
+    if grow is None or grow.timeout is None or grow.max.timeout is None:
+        return first_s
+    return max(first_s, min(_last(grow.timeout) or math.inf, grow.max.timeout.total_seconds()))
+
+
 def _last(steps: float | tuple[float, ...] | None) -> float:
     """Return the last step of a growth; 0 for a factor, whose growth ends at the most that there is."""
     return steps[-1] if isinstance(steps, tuple) else 0
 
 
-def _policy(policy: Policy, target: TargetFields) -> Policy:
+def _policy(policy: Policy, target: TargetFields, extra_s: float) -> Policy:
     """Return the policy of a job with the usual time of its target; nothing grows beyond the most that it gives."""
     changed: dict[str, object] = {}
     if policy.timeout_s is None and target.defaults.time is not None:
         changed["timeout_s"] = target.defaults.time.total_seconds()
     grow, most = policy.retry.grow, target.largest
     if grow is not None and (most.memory or most.time):
+        time = most.time and most.time - timedelta(seconds=extra_s)  # what `after` and `checkpoint` leave of it
         bounds = {
             "memory": min(filter(None, (grow.max.memory, most.memory)), default=None),
-            "timeout": min(filter(None, (grow.max.timeout, most.time)), default=None),
+            "timeout": min(filter(None, (grow.max.timeout, time)), default=None),
         }
         bounded = grow.model_copy(update={"max": grow.max.model_copy(update=bounds)})
         changed["retry"] = policy.retry.model_copy(update={"grow": bounded})

@@ -113,12 +113,31 @@ def test_a_job_may_not_run_longer_than_its_target_lets_it():
     assert refusals({"argv": ["a"], "target": "hpc", "resources": {"time": "3d"}}) == (says,)
 
 
-def test_no_other_time_of_a_job_is_a_way_around_that():
-    job = {"argv": ["a"], "target": "hpc", "after": {"argv": ["b"], "timeout": "3d"}, "checkpoint": {"grace": "30d"}}
-    assert refusals(job) == (
-        "tasks.t.job.after.timeout: 3d is longer than a job may run on hpc: 2d",
-        "tasks.t.job.checkpoint.grace: 30d is longer than a job may run on hpc: 2d",
+def test_time_limit_bounds_the_sum_of_all_parts():
+    job = {"argv": ["a"], "target": "hpc", "after": {"argv": ["b"], "timeout": "1d5m"}, "checkpoint": {"grace": "61m"}}
+    assert planned(job, timeout="23h")
+    assert refusals(job, timeout="1d") == (
+        (
+            "tasks.t.job: its timeout of 1d, after.timeout and checkpoint.grace together are 1h longer than a job"
+            " may run on hpc (2d); lower one of them"
+        ),
     )
+
+
+def test_default_times_of_parts_are_a_margin_beyond_the_limit():
+    assert planned({"argv": ["a"], "target": "hpc", "after": {"argv": ["b"]}, "checkpoint": {}}, timeout="2d")
+
+
+def test_default_timeout_and_parameters_count_towards_the_sum():
+    job = {"argv": ["a"], "target": "hpc", "after": {"argv": ["b"], "timeout": "{{ params.time }}"}}
+    assert planned(job, given={"time": "47h"})
+    assert "lower one of them" in refusals(job, given={"time": "48h"})[0]
+
+
+def test_growing_timeout_leaves_room_for_the_other_parts():
+    job = {"argv": ["a"], "target": "hpc", "after": {"argv": ["b"], "timeout": "1d5m"}}
+    task = planned(job, timeout="1h", retry={"count": 9, "grow": {"timeout": "2x"}})
+    assert task.policy.retry.grow.max.timeout.total_seconds() == 24 * 3600
 
 
 def test_without_a_targets_file_programs_and_options_are_refused():
