@@ -22,7 +22,15 @@ from typing import Any
 import structlog
 
 from warrener.errors import Fenced
-from warrener.files.regular import disk_time_s, entered, open_regular, read_regular, replace_regular, sync_disk
+from warrener.files.regular import (
+    append_regular,
+    disk_time_s,
+    entered,
+    open_regular,
+    read_regular,
+    replace_regular,
+    sync_disk,
+)
 from warrener.ids import AttemptRef, RunId
 from warrener.target import Ended, Job, Lost, PartEnd, Started, Used
 from warrener.targets.job_files import create_directories, with_state, write_files
@@ -84,7 +92,7 @@ def record_intent(
     try:
         with entered(new) as inside:
             replace_regular(inside, "lease", _lease(job.lease_until_s))  # it ends with this boot of the host
-            os.close(os.open(_UNSTARTED, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600, dir_fd=inside))
+            os.close(append_regular(_UNSTARTED, folder=inside))
             replace_regular(inside, "spec", said, sync=sync)  # one file, as each sync takes long
             if sync:
                 os.fsync(inside)

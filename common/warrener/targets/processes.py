@@ -103,7 +103,7 @@ def works_in(process: Process, folder: Path) -> bool:
         return False
 
 
-def end_leftovers(runner: Process, marks: AbstractSet[bytes], limit_mark: int | None = None) -> None:
+def end_leftovers(runner: Process, marks: AbstractSet[bytes], limit_mark: int) -> None:
     """Kill the processes that a dead runner has left, and wait up to 30 s until they are gone. Call it in a thread.
 
     Args:
@@ -122,7 +122,7 @@ def end_leftovers(runner: Process, marks: AbstractSet[bytes], limit_mark: int | 
         time.sleep(0.01)
 
 
-def _belongs(pid: int, runner: Process, marks: AbstractSet[bytes], limit_mark: int | None) -> bool:
+def _belongs(pid: int, runner: Process, marks: AbstractSet[bytes], limit_mark: int) -> bool:
     try:
         fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
         if fields[0] in b"ZX":

@@ -362,7 +362,7 @@ class Runner:
                 signal.signal(number, signal.SIG_DFL)
             signal.pthread_sigmask(signal.SIG_SETMASK, ())
             _offer_to_the_oom_killer()
-            _set_mark(self._mark)
+            set_mark(0, self._mark)
             os.dup2(out, 1)
             os.dup2(err, 2)
             step = b"group"
@@ -804,10 +804,10 @@ def _offer_to_the_oom_killer() -> None:
         pass
 
 
-def _set_mark(mark: int) -> None:
-    """Mark this process and its descendants as belonging to the attempt."""
+def set_mark(pid: int, mark: int) -> None:
+    """Mark a process (0: this one) and its future descendants, so that `processes.end_leftovers` finds them."""
     try:
-        resource.setrlimit(RLIMIT_LOCKS, (mark, resource.getrlimit(RLIMIT_LOCKS)[1]))
+        resource.prlimit(pid, RLIMIT_LOCKS, (mark, resource.getrlimit(RLIMIT_LOCKS)[1]))
     except (OSError, ValueError):
         pass  # the host has a lower hard limit; the session and the environment still identify most processes
 

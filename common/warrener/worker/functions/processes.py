@@ -27,6 +27,7 @@ from warrener.errors import Cause, TaskFailed
 from warrener.performer import Assignment
 from warrener.rules.progress import reach
 from warrener.targets.processes import NOBODY, end_leftovers
+from warrener.targets.runner import set_mark
 from warrener.values.json_text import Json
 from warrener.worker.functions.apart import LENGTH
 from warrener.worker.functions.log_pipes import LogPipes
@@ -141,6 +142,8 @@ class _Process:
                 raise TaskFailed(
                     Cause.ERROR, f"no process can be started for it: {error.strerror}", blames_host=True
                 ) from error
+        self._limit_mark = int(mark[:14], 16)
+        set_mark(self._process.pid, self._limit_mark)  # the process runs no function before it is asked to
         self._socket: socket.socket | None = ours
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
         self._imports = imports
@@ -220,7 +223,7 @@ class _Process:
         The memory of a large one takes seconds to go.
         """
         self._process.wait()
-        end_leftovers(NOBODY, {self._mark})
+        end_leftovers(NOBODY, {self._mark}, self._limit_mark)
 
 
 def _note(assignment: Assignment, said: tuple[float | None, str] | None) -> None:

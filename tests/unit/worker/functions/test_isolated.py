@@ -99,7 +99,7 @@ def alarm():
 
 @worker.function
 def detaches(file: str):
-    child = subprocess.Popen(["sleep", "60"], start_new_session=True)
+    child = subprocess.Popen(["/bin/sleep", "60"], start_new_session=True, env={})
     Path(file).write_text(f"{os.getpid()} {child.pid}")
     time.sleep(60)
 
