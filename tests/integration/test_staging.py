@@ -478,3 +478,28 @@ def test_sizes_are_spelled_for_people() -> None:
     assert [size_text(size) for size in (0, 999, 48_200, 3_000_000, 5 * 10**15)] == [
         "0 B", "999 B", "48.2 kB", "3.0 MB", "5000.0 TB",
     ]  # fmt: skip
+
+
+# ── destinations that collide ────────────────────────────────────────────────────────────────────────────────────
+
+
+@pytest.mark.parametrize(("first", "second"), [
+    (("one/x", "same"), ("two/x", "./same")),
+    (("one/x", "d/same"), ("two/x", "d//./same")),
+    (("one/", "d/"), ("two/", "./d/")),
+    (("one/*", "d/"), ("two/x", "d/x")),
+    (("one/x", "file:out"), ("two/x", "file://ROOT/./%6fut")),
+    (("one/", "file:d/"), ("two/x", "file:ROOT/d/x")),
+    (("one/x", "sftp://Host/a//b"), ("two/x", "scp://host:22/a/b")),
+])  # fmt: skip
+async def test_two_files_cannot_go_to_one_path(
+    site: Site, folder: Path, first: tuple[str, str], second: tuple[str, str]
+) -> None:
+    for name in ("one", "two"):
+        (folder / name).mkdir()
+        (folder / name / "x").write_text(name)
+    (folder / "d").mkdir()
+    (site.run_folder(RUN) / "d").mkdir(parents=True)
+    items = [{"from": f"file:{source}", "to": to.replace("ROOT", str(folder))} for source, to in (first, second)]
+    with pytest.raises(TaskFailed, match="two items go to"):
+        await StagePerformer(open_transfers(site, roots=(folder,))).perform(assignment(site, items, []))

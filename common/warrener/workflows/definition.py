@@ -384,7 +384,7 @@ def _parse_tasks(
         ways = ways_of(workflow.tasks, edges, problems)
         problems.extend(cached_with_cleanup(workflow.tasks, {name for name, one in children.items() if one.uses_cache}))
         problems.extend(wrong_closing(workflow.tasks, workflow.closing, edges))
-        if not problems and ways is not None:
+        if not problems:
             problems.extend(races(workflow.tasks, edges, ways, workflow.groups))
     if problems:
         return ()

@@ -20,6 +20,7 @@ from pydantic import (
     Field,
     StringConstraints,
     ValidationInfo,
+    field_validator,
     model_validator,
 )
 
@@ -29,6 +30,7 @@ from warrener.messages.wire import DigestText
 from warrener.rules.retries import PositiveDuration
 from warrener.target import AFTER_S
 from warrener.values.json_text import Json
+from warrener.values.paths import normalize_path
 from warrener.values.secrets import SecretReference
 from warrener.values.shell import script_command
 from warrener.workflows.resources import AskedResources, Options
@@ -92,7 +94,7 @@ def _one_line(value: str) -> str:
 
 
 def relative_path(value: str, info: ValidationInfo) -> str:
-    """Check that a path lies below the folder it is relative to."""
+    """Check that a path lies below the directory that it is relative to, and return it normalized."""
     if _unknown(info, value):
         return value
     parts = value.split("/")
@@ -100,7 +102,7 @@ def relative_path(value: str, info: ValidationInfo) -> str:
         raise ValueError(f"{value[:80]!r} must be a path below the run's folder: relative, without '..'")
     if PurePosixPath(value) == PurePosixPath() or value.endswith(("/", "/.")):
         raise ValueError(f"{value[:80]!r} names a folder: add the name of the file")
-    return value
+    return normalize_path(value)
 
 
 def has_scheme(place: str) -> bool:
@@ -360,6 +362,15 @@ class JobSection(Section):
     def _accept_shell(cls, value: Any) -> Any:
         named = isinstance(value, dict) and "program" in value and not {"argv", "shell"} & value.keys()
         return {**value, "argv": [value["program"]]} if named else _unfold_shell(value)
+
+    @field_validator("files", mode="before")
+    @classmethod
+    def _files_have_distinct_paths(cls, value: Any) -> Any:
+        seen: dict[str, object] = {}
+        for name in value if isinstance(value, dict) else ():
+            if (first := seen.setdefault(normalize_path(str(name)), name)) != name:
+                raise ValueError(f"{str(first)[:80]!r} and {str(name)[:80]!r} are the same file; keep one of them")
+        return value
 
     @model_validator(mode="after")
     def _has_one_command(self) -> Self:

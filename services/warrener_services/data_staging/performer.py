@@ -5,16 +5,18 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-from collections import Counter
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
+from urllib.parse import unquote, urlsplit
 
 from warrener.errors import Cause, TaskFailed
 from warrener.kinds import MAX_OUTPUT_BYTES, Kind
 from warrener.messages.looks import LookAt, Sighting
 from warrener.performer import Assignment
 from warrener.transfer import Destinations, Folders, Transfer, Transferred
+from warrener.transfers.file import FileTransfer
 from warrener.transfers.folders import bring_folder
 from warrener.transfers.inputs import KeptInputs
 from warrener.transfers.local import RunFiles
@@ -22,6 +24,7 @@ from warrener.transfers.manifests import joined
 from warrener.transfers.paths import open_source
 from warrener.transfers.requests import GuardedHttp
 from warrener.values.json_text import Json
+from warrener.values.paths import normalize_path
 from warrener.values.problems import printable
 from warrener.values.sizes import size_text
 from warrener.workflows.reading.item_files import ReadSection, read_page
@@ -32,6 +35,7 @@ from .sensors import look_at_file, look_at_url
 
 AT_ONCE = 4
 """How many items of one task travel at the same time."""
+_SSH_PORT = 22
 
 
 class StagePerformer:
@@ -57,21 +61,39 @@ class StagePerformer:
         run = RunFiles(assignment.site.runs, folder)
         if "read" in assignment.order.body:
             return await asyncio.to_thread(_page, assignment.section(ReadSection), run)
-        arrived = await self._bring_all(_checked(assignment), run, assignment)
-        return _output([file for files in arrived for file in files], folder)
+        items = assignment.section(StageSection).items
+        destinations = await asyncio.to_thread(lambda: [self._destination_of(item) for item in items])
+        _check_distinct(items, destinations)
+        arrived = await self._bring_all(items, run, assignment)
+        _check_nothing_overwritten(items, destinations, arrived)
+        return _output(
+            [_described(item, file) for item, files in zip(items, arrived, strict=True) for file in files], folder
+        )
+
+    def _destination_of(self, item: StageItem) -> str:
+        """Return a text that is the same for all spellings of an item's destination."""
+        if item.incoming:
+            return normalize_path(item.to)
+        with suppress(TaskFailed, ValueError):  # the transfer itself reports a URL that is wrong
+            if isinstance(side := self._transfer(item.to), FileTransfer):
+                file = side.find(joined(item.to, "any") if item.is_folder else item.to, writing=True)
+                return f"file:{file.root.resolve().joinpath(*file.names[: -1 if item.is_folder else None])}"
+            url = urlsplit(item.to)
+            return f"ssh://{url.hostname}:{url.port or _SSH_PORT}{normalize_path(unquote(url.path))}"
+        return item.to
 
     async def _bring_all(
         self, items: Sequence[StageItem], run: RunFiles, assignment: Assignment
-    ) -> Sequence[Sequence[Json]]:
+    ) -> Sequence[Sequence[Transferred]]:
         """Bring all items, several at once; the first failure stops the others and is raised."""
         turns = asyncio.Semaphore(AT_ONCE)
         progress = StageProgress(assignment, len(items))
 
-        async def in_turn(item: StageItem) -> Sequence[Json]:
+        async def in_turn(item: StageItem) -> Sequence[Transferred]:
             async with turns:
                 arrived = await self._bring(item, run, progress)
             assignment.log("stdout", f"staged {_shown(item.source)} to {item.to}: {_summary(item, arrived)}\n")
-            return [_described(item, file) for file in arrived]
+            return arrived
 
         try:
             async with asyncio.TaskGroup() as group:
@@ -147,12 +169,28 @@ def _summary(item: StageItem, arrived: Sequence[Transferred]) -> str:
     return f"{len(arrived):,} files, {size}" if item.is_folder else f"{size}, sha256 {arrived[0].sha256}"
 
 
-def _checked(assignment: Assignment) -> Sequence[StageItem]:
-    items = assignment.section(StageSection).items
-    twice = [to for to, count in Counter(item.to for item in items).items() if count > 1]
-    if twice:
-        raise TaskFailed(Cause.REFUSED, f"two items go to {twice[0]}: give each a name of its own")
-    return items
+def _check_distinct(items: Sequence[StageItem], destinations: Sequence[str]) -> None:
+    seen: set[str] = set()
+    for item, destination in zip(items, destinations, strict=True):
+        if destination in seen:
+            raise _collision(item.to)
+        seen.add(destination)
+
+
+def _check_nothing_overwritten(
+    items: Sequence[StageItem], destinations: Sequence[str], arrived: Sequence[Sequence[Transferred]]
+) -> None:
+    """Fail if different files got the same path. That is known only once directories and wildcards are expanded."""
+    checksums: dict[str, str] = {}
+    for item, destination, files in zip(items, destinations, arrived, strict=True):
+        for file in files:
+            path = f"{destination}/{file.path}" if item.is_folder else destination
+            if checksums.setdefault(path, file.sha256) != file.sha256:
+                raise _collision(joined(item.to, file.path) if item.is_folder else item.to)
+
+
+def _collision(place: str) -> TaskFailed:
+    return TaskFailed(Cause.REFUSED, f"two items go to {place}: give each a name of its own")
 
 
 def _described(item: StageItem, file: Transferred) -> Json:

@@ -2,17 +2,22 @@
 
 Only what is sure is a problem. So names that depend on more than the run are left alone, and tasks with `when`: perhaps
 only one of them runs.
+
+`files` follow the opposite rule: a conflict is a problem unless it is certainly harmless, because a task that runs
+another task's script succeeds with a wrong result, and renaming a file is easy.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import islice
+from itertools import islice, product
 from pathlib import PurePosixPath
 from typing import NamedTuple
 
 from warrener.kinds import Kind
+from warrener.rules.joins import CASE, SUCCEEDED, Join
+from warrener.values.paths import normalize_path
 from warrener.values.problems import Problem
 from warrener.workflows.fields.task_fields import WrittenTask
 from warrener.workflows.graph.branches import Edges, Ways, exclude_one_another
@@ -32,11 +37,12 @@ class _File(NamedTuple):
 
 
 def races(
-    tasks: Sequence[WrittenTask], edges: Sequence[Edges], ways: Sequence[Ways], groups: Mapping[str, int]
+    tasks: Sequence[WrittenTask], edges: Sequence[Edges], ways: Sequence[Ways] | None, groups: Mapping[str, int]
 ) -> Iterator[Problem]:
     """Yield a problem for each output that another task, or another item of its task, uses at the same time."""
+    yield from _conflicting_files(tasks, edges, ways or [{}] * len(tasks), groups)
     files = list(dict.fromkeys(file for n, task in enumerate(tasks) for file in _files_of(n, task)))
-    if not any(file.is_output for file in files):
+    if ways is None or not any(file.is_output for file in files):
         return
     for file in files:
         task = tasks[file.n]
@@ -60,10 +66,61 @@ def _files_of(n: int, task: WrittenTask) -> Iterator[_File]:
         return
     for field in ("inputs", "outputs"):
         for text in task.section.get(field, ()):
-            if OPEN not in text:
-                yield _File(n, str(PurePosixPath(text)), field == "outputs")
-            elif not compile_template(text).asks.names:
-                yield _File(n, text, field == "outputs")
+            if OPEN not in text or not compile_template(text).asks.names:
+                yield _File(n, normalize_path(text), field == "outputs")
+
+
+def _conflicting_files(
+    tasks: Sequence[WrittenTask], edges: Sequence[Edges], ways: Sequence[Ways], groups: Mapping[str, int]
+) -> Iterator[Problem]:
+    """Yield a problem for each entry of `files` that another task could replace while its own task runs."""
+    before, pairs = None, 0
+    for path, brought, outputs in _contested_paths(tasks):
+        before = before or _Before([_awaited(task, own) for task, own in zip(tasks, edges, strict=True)])
+        sides = [*brought, outputs]
+        rivals = (
+            pair for i in range(len(brought)) for j in range(i + 1, len(sides)) for pair in product(sides[i], sides[j])
+        )
+        for n, m in rivals:
+            one, other, pairs = tasks[n], tasks[m], pairs + 1
+            is_safe = (
+                one.policy.closes != other.policy.closes
+                or exclude_one_another(ways[n], ways[m])
+                or _take_turns(one, other, groups)
+                or before.orders(n, m)
+            )
+            if not is_safe or before.is_tired or pairs > _MOST_WORK:
+                says = (
+                    f"'{other.name}' writes a different {path} into the run directory, and may do so while this task"
+                    " runs: rename one of the files, or declare `outputs` to give this task a directory of its own"
+                )
+                yield Problem((*one.path, "files", path), says)
+                break
+
+
+def _contested_paths(tasks: Sequence[WrittenTask]) -> Iterator[tuple[str, list[list[int]], list[int]]]:
+    """Yield each path in `files` that gets several contents, with its tasks by content, and those that output it."""
+    brought: defaultdict[str, defaultdict[str, list[int]]] = defaultdict(lambda: defaultdict(list))
+    outputs: defaultdict[str, list[int]] = defaultdict(list)
+    for n, task in enumerate(tasks):
+        if task.kind is not Kind.JOB:
+            continue
+        if task.section.get("inputs") or task.section.get("outputs"):  # its `files` go to its own directory
+            for name in task.section.get("outputs", ()):
+                outputs[normalize_path(name)].append(n)
+        else:
+            for name, content in task.section.get("files", {}).items():
+                brought[normalize_path(name)][content].append(n)
+    for path, by_content in brought.items():
+        if len(by_content) > 1 or path in outputs:
+            yield path, list(by_content.values()), outputs.get(path, [])
+
+
+def _awaited(task: WrittenTask, edges: Edges) -> Edges:
+    """Return the edges to tasks that have certainly run to their end when this task starts."""
+    if task.policy.join is not Join.ALL_SUCCEEDED:
+        return {}
+    return {n: on for n, on in edges.items() if on is None or on.partition(":")[0] in (SUCCEEDED, CASE)}
 
 
 def _pairs(files: Sequence[_File]) -> Iterator[tuple[_File, _File]]:
@@ -82,7 +139,7 @@ def _pairs(files: Sequence[_File]) -> Iterator[tuple[_File, _File]]:
             if file.n != other.n and (file.n < other.n or not other.is_output):
                 yield file, other
         others = named if file.is_output else written
-        for folder in PurePosixPath(file.text).parents if OPEN not in file.text else ():
+        for folder in PurePosixPath(file.text).parents:
             for other in others.get(str(folder), ()):
                 if file.n != other.n:
                     yield (file, other) if file.is_output else (other, file)

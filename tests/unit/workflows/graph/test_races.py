@@ -31,7 +31,7 @@ def writes(*outputs: str, **fields: Any) -> dict[str, Any]:
 
 @pytest.mark.parametrize(("one", "other"), [
     ("done", "done"), ("done", "./done"), ("done", "done/x"), ("done/x/*.png", "done"), ("*.png", "*.png"),
-    ("{{ params.p }}", "{{ params.p }}"),
+    ("{{ params.p }}", "{{ params.p }}"), ("d/{{ params.p }}", "./d//{{ params.p }}"), ("d", "d/{{ params.p }}"),
 ])  # fmt: skip
 def test_two_tasks_that_may_write_the_same_at_the_same_time_are_refused(one: str, other: str) -> None:
     (says,) = problems({"a": writes(one), "b": writes(other)})
@@ -91,3 +91,34 @@ def test_a_file_that_thousands_of_tasks_read_is_not_compared_with_itself() -> No
         deque(races._pairs([races._File(n, "config/all", is_output=False) for n in range(number)]), maxlen=0)
 
     assert not grows_too_fast(compare, 1_000, 4_000)
+
+
+def brings(content: str, name: str = "run.sh", **fields: Any) -> dict[str, Any]:
+    return {"job": {"argv": ["true"], "files": {name: content}}, **fields}
+
+
+@pytest.mark.parametrize("other", [
+    brings("b"), brings("b", "./run.sh"), brings("b", when="params.p == 'x'"), writes("run.sh"),
+    brings("b", needs=["a", "c"], join="any"),
+])  # fmt: skip
+def test_file_that_another_task_may_replace_is_rejected(other: dict[str, Any]) -> None:
+    (says,) = problems({"a": brings("a"), "b": other, "c": job()})
+    assert "'b' writes a different run.sh" in says
+
+
+@pytest.mark.parametrize("other", [
+    brings("a"), brings("b", "other.sh"), brings("b", needs=["c"]),
+    {"job": {"argv": ["true"], "files": {"run.sh": "b"}, "outputs": ["x"]}},
+])  # fmt: skip
+def test_files_that_cannot_conflict_are_accepted(other: dict[str, Any]) -> None:
+    assert not problems({"a": brings("a"), "b": other, "c": job(needs=["a"])})
+
+
+def test_conflicting_files_are_rejected_when_the_analysis_gives_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(races, "_MOST_WORK", 0)
+    assert problems({"a": brings("a"), "b": brings("b")})
+
+
+def test_two_spellings_of_one_file_in_a_job_are_rejected() -> None:
+    (says,) = problems({"a": {"job": {"argv": ["true"], "files": {"d/x": "1", "./d//x": "2"}}}})
+    assert "are the same file" in says
