@@ -2898,6 +2898,12 @@ components:
           minimum: 1
           title: First Attempt
           type: integer
+        iteration:
+          default: 1
+          maximum: 2147483647
+          minimum: 1
+          title: Iteration
+          type: integer
         code_at:
           anyOf:
           - $ref: '#/components/schemas/PackAddress'
