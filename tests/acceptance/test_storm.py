@@ -28,7 +28,7 @@ async def test_a_storm_of_kills_loses_and_doubles_nothing(where: str) -> None:
     folder.chmod(0o755)
     about = f"TEST_SEED={seed}, logs in {folder}"
     print(about)  # noqa: T201 - also when the test is ended from outside
-    verdict = await storm_on(where, folder, kills=KILLS, seed=seed, rate=RATE_PER_S)
+    verdict = await storm_on(where, folder, kills=KILLS, seed=seed, rate=RATE_PER_S, within_s=330)
     print(verdict.table())  # noqa: T201 - worth having in the report
     assert not verdict.complaints, "\n".join([about, *verdict.complaints])
     assert verdict.trials == KILLS, about

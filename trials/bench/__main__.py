@@ -15,6 +15,7 @@ from trials.servers.process import end_with_all_that_was_started
 from warrener.runtime.logs import configure_logs
 from warrener.runtime.serve import loop_factory
 
+from .commits import GOAL_MISSED
 from .makespan import APP, makespans, read_replays
 from .measures import MEASURES, TIMED
 from .overlap import overlap
@@ -68,11 +69,12 @@ def main() -> int:
         special = {MAKESPAN: _makespans, SITE: _site, SOAK: _soak, transfer.__name__: _transfer, "overlap": _overlap}
         special |= _OF_RULES
         runner.run(special.get(options.name, _measure)(options, Path(folder)))
-    return 0
+    return GOAL_MISSED if options.missed else 0
 
 
 def _tell(options: argparse.Namespace, figures: Mapping[str, Any]) -> None:
     print(json.dumps({"bench": options.name, "on": options.on, **figures}), flush=True)
+    options.missed |= figures.get("met") is False
 
 
 async def _measure(options: argparse.Namespace, folder: Path) -> None:
@@ -125,8 +127,6 @@ async def _cache(options: argparse.Namespace, folder: Path) -> None:
 
     figures = await cache(folder, options.tasks or 4_096, options.repeats, options.kill, options.timeout)
     _tell(options, {"on": "fleet", **figures})
-    if not figures["met"]:
-        sys.exit(1)
 
 
 _OF_RULES: Mapping[str, Any] = {"place": _place, "decide": _decide, "locality": _locality, "cache": _cache}
@@ -161,7 +161,8 @@ def _options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="bench",
         formatter_class=argparse.RawDescriptionHelpFormatter,
-        description="Measure one thing, and print one line of JSON. `--against --help`: beside other systems;"
+        description="Measure one thing, and print one line of JSON. Exits with 3 if a goal is missed."
+        " `--against --help`: beside other systems;"
         " `--against-commit REV`: this checkout and a commit in turns.\n\n" + "\n".join(lines),
     )
     names = [*documented, MAKESPAN, SOAK]
@@ -202,6 +203,7 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--minutes", type=float, default=60, help="soak: for how long (default 60)")
     parser.add_argument("--rate", type=float, default=20, help="soak: how many runs a second (default 20)")
     parser.add_argument("--timeout", type=float, default=300, help="seconds until it is given up (default 300)")
+    parser.set_defaults(missed=False)
     return _checked(parser)
 
 

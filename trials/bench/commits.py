@@ -26,6 +26,9 @@ _ENDS_WITHIN_S = 60
 Lines = Sequence[Mapping[str, object]]
 """The output of one run of a benchmark: an object for each line."""
 
+GOAL_MISSED = 3
+"""The exit code of a benchmark whose figures are valid, but miss its goal."""
+
 
 def main(words: Sequence[str]) -> int:
     options, bench = _options(words)
@@ -86,7 +89,7 @@ def _measured(library: Path, measure: Path, bench: Sequence[str]) -> Lines:
         running.send_signal(signal.SIGINT)  # it ends what it has started
         running.wait(_ENDS_WITHIN_S)
         raise
-    if running.returncode:
+    if running.returncode not in (0, GOAL_MISSED):
         hint = "" if library == measure else "; if the commit is too old for this measure, try --own-measure"
         raise SystemExit(f"bench: the benchmark ended with {running.returncode}{hint}")
     return [json.loads(line) for line in out.splitlines() if line.startswith(b"{")]

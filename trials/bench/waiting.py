@@ -44,7 +44,7 @@ async def waiting(place: Place, tasks: int) -> dict[str, object]:
     last = curve[-1]
     within = last["start_s"] < 30 and last["rss_mib"] <= 600
     goal = "start_s < 30 and rss_mib <= 600 at 1,000,000; tasks_per_s and cpu_s_per_1000 as at 1,000"
-    return {"curve": curve, "goal": goal, "start_and_memory_within": within}
+    return {"curve": curve, "goal": goal, "met": within}
 
 
 async def _started(fleet: Fleet) -> float:

@@ -183,10 +183,13 @@ class _Judge:
 
     def _judge_task(self, run: str, task: list[Any], n: int) -> None:
         found = self.verdict.found
-        name, kind, state, attempt, output, _ = task
+        name, kind, state, attempt, output, _, *unclaimed = task  # the number of attempts that no worker claimed
         self.verdict.tasks += 1
         self.verdict.anew += attempt > 1
-        if self._single and attempt > 1:
+        is_repeated = (
+            attempt - sum(unclaimed) > 1 or self._starts["call", run, name, 0] > 1
+        )  # direct calls need no claim
+        if self._single and attempt > 1 and is_repeated:
             found["doubled"].append(f"{run}/{name} was taken from a worker that lived: it has {attempt} attempts")
         if state not in FINAL:
             found["stuck"].append(f"{run}/{name} is {state} in a run that has ended")

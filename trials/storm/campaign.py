@@ -82,13 +82,20 @@ async def watched(
         yield Watched(store, history, Traffic(ways, history, rng), ways)
 
 
-async def storm_on(where: str, folder: Path, *, kills: int, seed: int, rate: float) -> Verdict:
-    """Raise a storm on a place below a folder, and judge its history."""
+async def storm_on(
+    where: str, folder: Path, *, kills: int, seed: int, rate: float, within_s: float | None = None
+) -> Verdict:
+    """Raise a storm on a place below a folder, and judge its history.
+
+    Raises:
+        TimeoutError: The storm has not ended `within_s` after its programs were started. They are stopped. Tests need
+            this: pytest's timeout raises in whichever task or callback is running, and asyncio can swallow that.
+    """
     place = PLACES[where](folder / where)
     await asyncio.to_thread(place.__enter__)
     try:
         ways, strikes, loads = (Random(f"{what} {seed}") for what in ("ways", "strikes", "load"))
-        async with watched(place, folder, ways, seed=seed) as seen:
+        async with asyncio.timeout(within_s), watched(place, folder, ways, seed=seed) as seen:
             load = Load(seen.history.path, loads, LONG_JOBS)
             storm = Storm(place, seen.traffic, strikes, history=seen.history)
             async with seen.traffic.flowing(load.mixed(_FLAVOURS), rate=rate):

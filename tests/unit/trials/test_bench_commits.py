@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from trials.bench.__main__ import main
-from trials.bench.commits import compared
+from trials.bench.commits import GOAL_MISSED, compared
 
 
 def lines(*tasks_per_s: float) -> list[list[dict[str, object]]]:
@@ -47,3 +47,11 @@ def test_a_commit_that_is_not_there_is_said_in_one_line(monkeypatch: pytest.Monk
 def test_the_points_of_a_curve_are_compared_one_by_one() -> None:
     here, there = ([[{"curve": [{"start_s": 1}, {"start_s": last}]}]] for last in (3, 2))
     assert compared(here, there)[0]["ratios"] == {"curve.0.start_s": 1.0, "curve.1.start_s": 1.5}
+
+
+@pytest.mark.parametrize(("figures", "code"), [({"met": False}, GOAL_MISSED), ({"met": True}, 0), ({}, 0)])
+def test_a_missed_goal_sets_the_exit_code(figures: dict[str, bool], code: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("trials.bench.placing.place", lambda _: figures)
+    monkeypatch.setattr("trials.bench.__main__.configure_logs", lambda _: None)
+    monkeypatch.setattr("sys.argv", ["bench", "place"])
+    assert main() == code

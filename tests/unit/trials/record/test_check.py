@@ -26,7 +26,7 @@ def stored(state: str = "succeeded", tasks: list[Any] | None = None) -> dict[str
         "key": "k",
         "state": state,
         "n": 3,
-        "tasks": [[*task, None][:6] for task in some],
+        "tasks": [[*task, None][: max(6, len(task))] for task in some],
     }
 
 
@@ -179,6 +179,12 @@ def test_an_attempt_that_was_taken_from_a_live_worker_is_doubled(tmp_path: Path)
     begun = [{**BEGUN[0], "single": True}, *BEGUN[1:]]
     tasks = [["first", "job", "succeeded", 2, 2]]
     assert found(verdict_of(tmp_path, start(), start(attempt=2), stored(tasks=tasks), begun=begun)) == {"doubled": 1}
+
+
+def test_an_attempt_that_no_worker_claimed_is_not_doubled(tmp_path: Path) -> None:
+    begun = [{**BEGUN[0], "single": True}, *BEGUN[1:]]
+    tasks = [["first", "job", "succeeded", 2, 2, None, 1]]
+    assert found(verdict_of(tmp_path, start(attempt=2), stored(tasks=tasks), begun=begun)) == {}
 
 
 def test_what_the_campaign_itself_found_wrong_counts(tmp_path: Path) -> None:
