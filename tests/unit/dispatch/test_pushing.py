@@ -3,31 +3,41 @@
 from __future__ import annotations
 
 import asyncio
-from unittest.mock import AsyncMock
 
 import pytest
 
 from mill import Mill
-from warrener.errors import BrokerUnavailable
+from warrener.brokers.memory import MemoryBroker
+from warrener.messages.topology import watch
 from warrener.transfers.requests import GuardedHttp
-from warrener_services.gateway.data.pushing import push_page
+from warrener_services.gateway.data.pushing import KIND, push_page
 
 
-def push(mill: Mill, error: Exception | None) -> None:
-    gateway = mill.gateway
-    gateway.broker = AsyncMock(**{"publish.side_effect": error})
+def push(mill: Mill, *, broker_is_up: bool) -> None:
     mill.client.announce("a")
-    asyncio.run(push_page(gateway, GuardedHttp(), "watch:default/all"))
+
+    async def push_once() -> None:
+        gateway = mill.gateway
+        async with MemoryBroker() as broker:
+            gateway.broker = broker
+            if not broker_is_up:
+                await broker.close()
+            await push_page(gateway, GuardedHttp(), "watch:default/all")
+            if broker_is_up:
+                subscription = await broker.subscribe([watch("default", "all")], prefetch=1)
+                assert [delivery.kind for delivery in await subscription.take(1)] == [KIND]
+
+    asyncio.run(push_once())
 
 
 @pytest.mark.parametrize("is_removed", [False, True])
 def test_they_end_when_it_is_pushed_again_or_removed(mill: Mill, *, is_removed: bool) -> None:
     mill.client.subscribe("all", amqp=True)
     for _ in range(6):
-        push(mill, BrokerUnavailable("away"))
+        push(mill, broker_is_up=False)
         mill.later(hours=5.5)
     assert [over for _, over in mill.alerted("watcher-down")] == [False, False]
-    mill.client.unsubscribe("all") if is_removed else push(mill, None)
+    mill.client.unsubscribe("all") if is_removed else push(mill, broker_is_up=True)
     assert [over for _, over in mill.alerted("watcher-down")][-2:] == [True, True]
 
 
@@ -35,6 +45,6 @@ def test_that_of_lost_events_ends_after_a_day_without_a_gateway(mill: Mill) -> N
     mill.client.subscribe("all", amqp=True)
     mill.client.announce("a")
     mill.later(hours=26)
-    push(mill, None)
-    push(mill, None)
+    push(mill, broker_is_up=True)
+    push(mill, broker_is_up=True)
     assert [over for _, over in mill.alerted("watcher-down")] == [False, True]
