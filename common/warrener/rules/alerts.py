@@ -64,6 +64,7 @@ class AlertKind(StrEnum):
     WATCHER_DOWN = "watcher-down"  # the events of a subscription cannot be pushed; over: they can
     RUN_STUCK = "run-stuck"  # a run has made no progress for long; over: it moves again, or ended
     NO_MATCH = "no-match"  # no known worker could do some ready tasks; over: one could, or they are gone
+    RESERVE_BROKEN = "reserve-broken"  # other classes fill strictly reserved slots; over: they have left them
     TASK_POISON = "task-poison"  # workers die of a task; over: it was let out of quarantine
     HOST_SET_ASIDE = "host-set-aside"  # a host gets no more work because of its failures; over: it gets work again
     SITE_TORN = "site-torn"  # hosts that name one site do not share its folder; over: they do
@@ -116,6 +117,7 @@ RULES: Mapping[str, Rule] = MappingProxyType(
         AlertKind.WATCHER_DOWN: Rule(_W, "watcher down", "watchers down", "up again"),
         AlertKind.RUN_STUCK: Rule(_W, "run stuck", "runs stuck", "moving again"),
         AlertKind.NO_MATCH: Rule(_W, "requirement not met", "requirements not met", "over"),
+        AlertKind.RESERVE_BROKEN: Rule(_W, "reserve broken", "reserves broken", "restored"),
         AlertKind.TASK_POISON: Rule(_E, "poisonous task", "poisonous tasks", "released"),
         AlertKind.HOST_SET_ASIDE: Rule(_W, "host set aside", "hosts set aside", "getting work again"),
         AlertKind.SITE_TORN: Rule(_E, "site is several folders", "sites are several folders", "one folder again"),

@@ -41,6 +41,7 @@ from .acts.parts import write_part
 from .acts.placing.demand import tell
 from .acts.placing.lost_sites import leave_lost_sites
 from .acts.placing.release import release
+from .acts.placing.review import broken_reserves
 from .acts.portions import declare
 from .acts.reports import apply_postponed_reports, dismiss, on_reports
 from .acts.store_news import is_time, lift, look_around, refill, try_again
@@ -142,6 +143,7 @@ class Engine:
         self._leave_out(tx, now)
         self.book.lost.again()
         self.book.missing = told_of(tx)
+        self.book.broken_reserves = broken_reserves(tx, now)
         for death in tx.restraints.deaths(epochs):
             self.book.deaths.setdefault(death.task, []).append(death)
             self.book.dead.add(death.boot)

@@ -28,6 +28,9 @@ class SchedulingView(FileView):
 
     shares: list[ShareView] = Field(default=[], max_length=MANY)
     paused: list[DrainView] = Field(default=[], max_length=MANY)
+    broken_reserves: list[Text] = Field(
+        default=[], max_length=MANY, description="The lanes in which other classes fill strictly reserved slots."
+    )
 
 
 class PlannedTask(View):

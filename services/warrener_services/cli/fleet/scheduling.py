@@ -101,6 +101,8 @@ def _show(found: SchedulingView) -> None:
         rows = [(one.lane, one.key, f"{one.slot_s:,.0f}", f"{one.used:.0%}", f"{one.due:.0%}") for one in found.shares]
         say()
         show_table(("LANE", file.shares.by.upper(), *numbers), rows[:_SHOWN_SHARES], right=numbers)
+    for lane in found.broken_reserves:
+        say(f"The strict reserve of {lane} is broken: tasks of other classes fill some of its slots until they end.")
     for one in found.paused:
         say(f"{one.what} {one.name} is paused{during(one)} by {one.by}" + (f": {one.reason}" if one.reason else ""))
     say_aside(

@@ -12,9 +12,11 @@ from warrener.client.views.fleet import FileAsked, FileView
 from warrener.client.views.runs import Submission
 from warrener.client.views.scheduling import PlanView, SchedulingView
 from warrener.errors import Conflict, InvalidWorkflow
+from warrener.rules.alerts import AlertKind
 from warrener.rules.limits import QUOTA, unfit
 from warrener.store import Transaction
 from warrener.store.admin_files import FileVersion
+from warrener.store.alerts import AlertFilter
 from warrener.store.limits import LimitRow, bounds_in
 from warrener.workflows.definition import Definition
 from warrener.workflows.scheduling_file.classes import classed
@@ -43,7 +45,9 @@ async def scheduling(gateway: TheGateway) -> SchedulingView:
 
     def look(tx: Transaction) -> SchedulingView:
         shares, paused = share_views(tx, file, now)[:LIMIT], shown(open_drains(tx, now), drain_view)
-        return SchedulingView(**fields_of(tx.scheduling.newest()), shares=shares, paused=paused)
+        alerts = tx.alerts.list(AlertFilter(kinds=[AlertKind.RESERVE_BROKEN]))
+        broken = sorted({row.alert.subject for row in alerts if row.over_at is None})
+        return SchedulingView(**fields_of(tx.scheduling.newest()), shares=shares, paused=paused, broken_reserves=broken)
 
     return await gateway.read(look)
 

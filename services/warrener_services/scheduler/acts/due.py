@@ -33,6 +33,8 @@ from .sites import astray
 
 _HELD = {"hold": "it is held, as on_lost says", "retry": "its job goes on at its target"}
 _GOES_ON = timedelta(seconds=5)
+_RECALL_AFTER = timedelta(seconds=2)
+"""By then a worker has claimed an order for which it has room."""
 
 
 def on_due(tick: Tick, loaded: TaskRow) -> None:
@@ -108,7 +110,7 @@ def _heed_grace(tick: Tick, row: TaskRow, need: str | None = None) -> None:
 def _ordered(tick: Tick, row: TaskRow) -> None:
     if expire_if_late(tick, row):
         return
-    if _extended(tick, row) or _time_out_order(tick, row):
+    if _extended(tick, row) or _waits_for_broker(tick, row) or _time_out_order(tick, row):
         row.due_at = due_within_grace(tick, row, row.due_at or tick.now)
 
 
@@ -128,6 +130,27 @@ def _has_waited_for_busy_workers(tick: Tick, row: TaskRow) -> bool:
     if row.ordered_at is None or tick.now - row.ordered_at < tick.terms.order_timeout:
         return False
     return all(worker.free < row.weight for worker in tick.book.fleet.of_lane(row.lane, tick.now))
+
+
+def recall_overbooked(tick: Tick) -> None:
+    """Requeue the orders that wait for one worker whose slots other orders have taken first."""
+    book = tick.book
+    if book.recalled_at is not None and tick.now - book.recalled_at < _RECALL_AFTER:
+        return
+    book.recalled_at, elsewhere = tick.now, book.peers.used(tick.now)
+    full = {
+        name
+        for name, used in book.used.items()
+        if (worker := book.fleet.get(name)) is not None and used + elsewhere.get(name, 0) > worker.slots
+    }
+    waiting = (
+        [row for row in book.in_flight.values() if row.state is State.ORDERED and row.worker in full] if full else []
+    )
+    for row in reversed(waiting):
+        if row.ordered_at is not None and tick.now - row.ordered_at >= _RECALL_AFTER and _is_overbooked(tick, row):
+            tick.doing = row.ref
+            requeue(tick, row, f"other tasks took the slots of {row.worker} first")
+    tick.doing = None
 
 
 def _is_overbooked(tick: Tick, row: TaskRow) -> bool:
@@ -151,7 +174,7 @@ def _awaited(tick: Tick, row: TaskRow) -> bool:
 
 
 def _lease(tick: Tick, row: TaskRow) -> None:
-    if _extended(tick, row):
+    if _extended(tick, row) or _waits_for_broker(tick, row):
         return
     policy = policy_of(row.policy)
     if policy.on_lost == "retry" and not policy.outlives:
@@ -180,6 +203,23 @@ def _extended(tick: Tick, row: TaskRow) -> bool:
         return False
     tick.note(row)
     row.due_at = lease
+    return True
+
+
+def _waits_for_broker(tick: Tick, row: TaskRow) -> bool:
+    """Postpone the end of a lease or an order while its worker cannot reach us; return whether it was postponed.
+
+    The attempt may have ended well. After an outage of the broker, each worker has `MISSED_AFTER` to reconnect.
+    """
+    peers, worker = tick.book.peers, tick.book.fleet.get(row.worker or "")
+    if not peers.is_cut_off(tick.now):
+        back_at = peers.reconnected_at
+        if back_at is None or tick.now - back_at >= MISSED_AFTER:
+            return False
+        if row.state is not State.ORDERED and worker is not None and worker.seen_at >= back_at:
+            return False  # its heartbeat would have extended the lease
+    tick.note(row)
+    row.due_at = tick.now + _GOES_ON
     return True
 
 

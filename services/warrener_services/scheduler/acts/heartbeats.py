@@ -31,6 +31,7 @@ from .usage import note_progress
 
 def on_heartbeat(tick: Tick, beat: Heartbeat) -> None:
     """Know the worker, extend the leases that it proves to hold, and name the attempts that it must stop."""
+    tick.book.peers.note_delivery(tick.now)
     _hear(tick, beat)
     extended: list[AttemptPart] = []
     for held in beat.attempts:

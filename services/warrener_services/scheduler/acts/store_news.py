@@ -16,7 +16,7 @@ from warrener_services.scheduler.book.soundness import sound
 from warrener_services.scheduler.tick.tick import Tick
 
 from .admission import recheck_waiting
-from .due import on_due
+from .due import on_due, recall_overbooked
 from .flow import intents
 from .hosts.restraints import look_at_restraints
 from .hosts.silence import notice_silence
@@ -74,6 +74,7 @@ def look_around(tick: Tick) -> None:
     due_limit = _DUE + len(book.aside)
     due = tick.tx.tasks.due(book.epochs, tick.now, due_limit)
     _handle_due(tick, due, due_limit)
+    recall_overbooked(tick)
     look_at_stranded(tick)
     is_page_full = limit in (len(accepted), len(wanted)) or len(due) == due_limit
     if (is_page_full and tick.cpu.retry_at is None) or tick.full or tick.changes.wanted:

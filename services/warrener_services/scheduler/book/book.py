@@ -152,6 +152,8 @@ class Book:
     company: dict[RunId, dict[TaskRef, TaskRow]] = field(default_factory=dict)  # in flight, with spread or together
     anchors: dict[RunId, dict[Hashable, Attribute]] = field(default_factory=dict)  # the places of `together`
     unmatched: set[str] = field(default_factory=set)  # requirements of which the admins know that no worker meets them
+    recalled_at: datetime | None = None  # when overbooked workers were last looked for
+    broken_reserves: dict[Lane, tuple[datetime, bool]] = field(default_factory=dict)  # since when; whether alerted
     matched_at: datetime | None = None
     told_apart: frozenset[str] = frozenset()  # `owner` and `project`, if each has lines of its own
     lanes: dict[Lane, LaneLoad] = field(default_factory=lambda: defaultdict(LaneLoad))

@@ -51,15 +51,32 @@ class Peers:
 
     _echoes: tuple[datetime, datetime] | None = None
     """The times of the first and the last of our own messages that came back without a gap."""
+    _unanswered_since: datetime | None = None
+    """The time of our first message since anything last came from the broker."""
+    reconnected_at: datetime | None = None
+    """When the last outage of the broker ended."""
 
     def hear(self, message: Demand, now: datetime) -> None:
         """Take in another scheduler's demand; a tick may be reading meanwhile, in a thread of its own."""
+        self.note_delivery(now)
         if message.scheduler == self.name:
             since, last = self._echoes or (now, now)
             self._echoes = (since if now - last < ECHOES_WITHIN else now), now
         else:
             known = {name: word for name, word in self._heard.items() if name in self.others}
             self._heard = {**known, message.scheduler: (now, message)}
+            self._used_at = None
+
+    def note_delivery(self, now: datetime) -> None:
+        """Record that the broker has delivered a demand or a heartbeat."""
+        since, self._unanswered_since = self._unanswered_since, None
+        if since is not None and now - since >= ECHOES_WITHIN:  # longer than the loss of one message could explain
+            self.reconnected_at = now
+
+    def is_cut_off(self, now: datetime) -> bool:
+        """Return whether the broker seems to be down: it delivers nothing, not even our own demand."""
+        since = self._unanswered_since
+        return since is not None and now - since >= SILENT
 
     def carried(self, now: datetime, length: timedelta) -> bool:
         """Tell whether the broker has carried our own messages this long without a gap.
@@ -126,6 +143,7 @@ class Peers:
 
     def told(self, lanes: Mapping[Lane, LaneDemand], now: datetime) -> None:
         self._told_before, self._told, self._told_at, self.has_news = self._told, lanes, now, False
+        self._unanswered_since = self._unanswered_since or now
 
     def had(self, lane: Lane) -> int:
         """Return our last told demand for a lane."""

@@ -149,3 +149,15 @@ def test_a_call_with_a_distant_grace_needs_no_claim(rig: Rig) -> None:
     rig.hire(Hand("a"))
     rig.submit({"a": call(grace="7d")})
     assert rig.take_order().token is not None
+
+
+def test_a_task_does_not_wait_behind_an_overbooked_worker_while_another_is_idle(rig: Rig) -> None:
+    first, second = jobber("a", slots=2), jobber("b", slots=2)
+    rig.hire(first, second)
+    rig.submit({"shared": job()})
+    run = rig.submit({"heavy": job(weight=2)})
+    chosen, idle = (first, second) if rig.task(run).worker == "a" else (second, first)
+    rig.grant(chosen, rig.take_order("shared"))
+    for _ in range(4):
+        rig.wait(seconds=1)
+    assert (rig.task(run).state, rig.task(run).worker) == (State.ORDERED, idle.name)

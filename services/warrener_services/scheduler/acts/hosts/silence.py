@@ -1,7 +1,7 @@
 """Workers that fall silent: their attempts become unreachable, and the admins are told.
 
 A worker counts as silent only while the broker carries messages: the scheduler's own messages must come back. No alert
-tells of a worker that said goodbye, that was drained, or whose host gossip calls failed.
+tells of a worker that said goodbye, that was drained, or whose host has failed or has only just come back.
 """
 
 from __future__ import annotations
@@ -71,6 +71,8 @@ def _tell(tick: Tick, name: str) -> None:
     host, site = ("", "") if worker is None else (worker.host, worker.site)
     drained = {("worker", name), ("host", host), ("site", site_name(site))} & tick.book.fleet.restraints.drains.keys()
     if tick.book.fleet.left_at(name) is not None or drained:
+        return
+    if worker is not None and tick.book.fleet.is_returning(worker, tick.now):
         return
     tick.book.missing.add(name)
     where = f" on {host}" if host else ""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import lru_cache, partial
 from itertools import islice
 
@@ -13,8 +13,11 @@ from warrener.rules.placing.amounts import ONE_SLOT, Amounts
 from warrener.rules.placing.costs import Place, misfit
 from warrener.rules.profiles import read_profile
 from warrener.runs import site_name
+from warrener.store import Transaction
+from warrener.store.alerts import AlertFilter
 from warrener.store.tasks import TaskRow
 from warrener.workflows.matching import MatchBudget, none_matches
+from warrener_services.scheduler.acts.placing.allowance import in_reserve, is_strict
 from warrener_services.scheduler.acts.placing.candidates import bare_place, plain_candidate
 from warrener_services.scheduler.acts.portions import read_bounds
 from warrener_services.scheduler.acts.sites import site_of
@@ -31,6 +34,8 @@ _FADED_EVERY = timedelta(seconds=30)
 _MATCHED_EVERY = timedelta(seconds=5)
 """A new scheduler has heard its workers by then."""
 _MOST_MATCHED = 100
+_BROKEN_FOR = timedelta(seconds=5)
+"""What other schedulers have said about their tasks may be a few seconds old."""
 
 
 def review(tick: Tick) -> None:
@@ -48,10 +53,50 @@ def review(tick: Tick) -> None:
     book.fleet.has_changed = True  # also by what nobody announces: free disk space, the end of a drain
     if book.scheduling.file.shares is not None:
         _exchange_charges(tick)
+    _alert_broken_reserves(tick)
     book.matched_at = book.matched_at or tick.now
     if tick.now - book.matched_at >= _MATCHED_EVERY:
         book.matched_at = tick.now
         _tell_unmatched(tick)
+
+
+def broken_reserves(tx: Transaction, now: datetime) -> dict[Lane, tuple[datetime, bool]]:
+    """Return the lanes with an open alert about their reserve, as `Book.broken_reserves` has them."""
+    alerts = tx.alerts.list(AlertFilter(kinds=[AlertKind.RESERVE_BROKEN]))
+    return {Lane(row.alert.subject): (now, True) for row in alerts if row.over_at is None}
+
+
+def _alert_broken_reserves(tick: Tick) -> None:
+    """Alert while other classes fill strictly reserved slots, which a race or a lost worker can cause."""
+    book, broken = tick.book, tick.book.broken_reserves
+    for lane in sorted(map(Lane, {*book.scheduling.file.reserves, *broken})):
+        taken = _taken_from_reserve(tick, lane)
+        if taken is None:
+            continue
+        since, is_alerted = broken.pop(lane, (tick.now, False))
+        if taken:
+            is_due = tick.now - since >= _BROKEN_FOR
+            broken[lane] = since, is_alerted or is_due
+            if is_due and not is_alerted:
+                text = f"Tasks of other classes fill {taken} of the strictly reserved slots of {lane} until they end."
+                cause = "Several schedulers dispatched tasks at the same moment, or the lane has lost slots."
+                tick.alert(Alert(AlertKind.RESERVE_BROKEN, lane, text, cause=cause, look="warrener scheduling"))
+        elif is_alerted:
+            tick.alert(Alert(AlertKind.RESERVE_BROKEN, lane, f"The reserve of {lane} is restored.", over=True))
+
+
+def _taken_from_reserve(tick: Tick, lane: Lane) -> int | None:
+    """Return how many strictly reserved slots of a lane other classes fill; None while no worker is known."""
+    book, now = tick.book, tick.now
+    if not is_strict(book, lane):
+        return 0
+    if not (workers := book.fleet.of_lane(lane, now)):
+        return None
+    sites = len({worker.site for worker in workers})
+    slots = sum(worker.slots for worker in workers) + book.fleet.taken_beyond(lane, book.used, now)
+    demands = [one.lanes[lane] for one in book.peers.demands(now) if lane in one.lanes]
+    used = book.lanes[lane].in_flight - in_reserve(book, lane, sites) + sum(one.beside_reserves for one in demands)
+    return max(0, used - book.scheduling.file.open_slots(lane, "", slots, sites))
 
 
 def _waits(book: Book, name: Lane) -> bool:

@@ -49,6 +49,8 @@ class Fleet:
         self._workers: dict[str, KnownWorker] = {}
         self._lanes: dict[Lane, dict[str, KnownWorker]] = defaultdict(dict)
         self._failed_at: dict[str, datetime] = {}
+        self._returned: dict[str, tuple[datetime, datetime]] = {}
+        """Members that gossip calls alive again, with the times of their failure and of their return."""
         self._lapsed_at: dict[str, datetime] = {}
         self._left_at: dict[str, datetime] = {}
         self._closed: set[str] = set()
@@ -62,7 +64,7 @@ class Fleet:
         """All that known workers are dedicated to."""
         self.has_changed = False
         """Whether a worker has come, or could do other tasks, since the last release."""
-        self._asked_at: dict[str, datetime | None] = {}  # workers whose attributes are unknown
+        self._asked_at: dict[str, datetime | None] = {}  # workers to ask for a heartbeat with attributes
 
     def __iter__(self) -> Iterator[KnownWorker]:
         return iter(self._workers.values())
@@ -75,6 +77,7 @@ class Fleet:
         for name in [worker.name for worker in self if now - worker.seen_at >= silent]:
             self._drop(name)
         self._lapsed_at = {name: at for name, at in self._lapsed_at.items() if now - at < DOUBTED}
+        self._returned = {name: times for name, times in self._returned.items() if now - times[1] < HEARD_FOR}
         self.dedications = {word for worker in self for word in worker.dedicated}
         self._left_at = {name: at for name, at in self._left_at.items() if now - at < silent}
 
@@ -218,6 +221,7 @@ class Fleet:
     def gossip(self, message: Members, now: datetime) -> bool:
         """Take in the news of gossip about members; return whether a member has failed since the last news."""
         named = {seen.name for seen in message.members}
+        before = dict(self._failed_at)
         if message.full:
             self._failed_at = {name: at for name, at in self._failed_at.items() if name in named}
         news = False
@@ -226,9 +230,21 @@ class Fleet:
                 self._failed_at.pop(seen.name, None)
             elif seen.name not in self._failed_at:
                 self._failed_at[seen.name], news = now, True
-        while len(self._failed_at) > self.most:
-            del self._failed_at[next(iter(self._failed_at))]
+        if returned := {name: (at, now) for name, at in before.items() if name not in self._failed_at}:
+            self._returned |= returned
+            self._asked_at |= {one.name: None for one in self if one.member in returned and self.is_returning(one, now)}
+        for known in (self._failed_at, self._returned):
+            while len(known) > self.most:
+                del known[next(iter(known))]
         return news
+
+    def is_returning(self, worker: KnownWorker, now: datetime) -> bool:
+        """Return whether the host of a worker has just come back, and the worker has not been heard since it failed.
+
+        Such a worker needs time to reconnect. Its attempts are still unreachable, so its free slots are unknown.
+        """
+        times = self._returned.get(worker.member or "") if self._returned else None
+        return times is not None and worker.seen_at <= times[0] and now - times[1] < HEARD_FOR
 
     def lost(self) -> set[str]:
         """Return the workers whose member has failed, as gossip says, and that have sent no heartbeat since.
@@ -291,7 +307,8 @@ class Fleet:
         return () if known is None else known.values()
 
     def _is_able(self, worker: KnownWorker, now: datetime) -> bool:
-        return now - worker.seen_at < HEARD_FOR and worker.slots > 0 and not self._lost(worker)
+        is_present = now - worker.seen_at < HEARD_FOR and not self._lost(worker) and not self.is_returning(worker, now)
+        return is_present and worker.slots > 0
 
     def _lost(self, worker: KnownWorker) -> bool:
         failed_at = self._failed_at.get(worker.member or "")

@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from rig import Hand, Rig
+from rig import Hand, Rig, job
 from warrener.kinds import Kind
 from warrener.messages.hints import Members, MemberSeen
 from warrener.messages.orders import Grant
@@ -114,3 +114,59 @@ def test_a_broker_that_carries_nothing_kills_nobody(
     live(rig, 5)
     assert rig.task(run).state is State.RUNNING
     assert told(rig) == []
+
+
+def gossip(rig: Rig, member: str, status: str) -> None:
+    rig.deliver(Members(members=[MemberSeen(name=member, status=status, address="")], full=False))
+
+
+@pytest.mark.parametrize(("reconnects_s", "alerts"), [(20, []), (40, [("job-a", False), ("job-a", True)])])
+def test_the_worker_of_a_returning_host_has_time_to_reconnect(
+    rig: Rig, hands: tuple[Hand, Hand], reconnects_s: int, alerts: list[tuple[str, bool]]
+) -> None:
+    away, lives = hands
+    gossip(rig, "job-a", "failed")
+    live(rig, 30, lives)
+    gossip(rig, "job-a", "alive")
+    live(rig, reconnects_s, lives)
+    live(rig, 5, away, lives)
+    assert told(rig) == alerts
+
+
+def test_a_full_worker_does_not_look_empty_after_a_false_failure(rig: Rig) -> None:
+    full = Hand("job-a", Kind.JOB, slots=2)
+    rig.hire(full)
+    run, grant = rig.start(full, weight=2)
+    gossip(rig, "job-a", "failed")
+    gossip(rig, "job-a", "alive")
+    waiting = rig.submit({"b": job(weight=2)})
+    assert (rig.task(run).state, rig.task(waiting).state) == (State.UNREACHABLE, State.READY)
+    live(rig, 1, full, held={"job-a": [grant]})
+    assert (rig.task(run).state, rig.task(waiting).state) == (State.RUNNING, State.READY)
+
+
+def outage(rig: Rig, monkeypatch: pytest.MonkeyPatch, seconds: int) -> None:
+    with monkeypatch.context() as cut:
+        cut.setattr(rig, "_publish", lambda _: None)
+        live(rig, seconds)
+
+
+def test_a_job_that_ends_during_a_long_outage_of_the_broker_does_not_run_again(
+    rig: Rig, hands: tuple[Hand, Hand], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    slow, quick = hands
+    run, grant = rig.start(slow)
+    outage(rig, monkeypatch, 60)
+    live(rig, 12, quick)
+    rig.deliver(slow.report(grant))
+    assert (rig.task(run).state, rig.task(run).attempt) == (State.SUCCEEDED, 1)
+
+
+def test_the_job_of_a_worker_that_died_during_an_outage_is_requeued_afterwards(
+    rig: Rig, hands: tuple[Hand, Hand], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    dies, lives = hands
+    run, _ = rig.start(dies)
+    outage(rig, monkeypatch, 40)
+    live(rig, 21, lives)
+    assert rig.task(run).attempt == 2

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter, defaultdict
+from types import SimpleNamespace
 
 import pytest
 
 from sampling import some
 from warrener.rules.alerts import AlertKind
 from warrener.states import State
+from warrener_services.gateway.gateway import Gateway
+from warrener_services.gateway.routes.scheduling import scheduling
 from yard import Yard, nap, naps
 
 
@@ -239,3 +243,24 @@ def test_very_short_tasks_of_owners_start_a_quantum_at_a_time() -> None:
     yard.hire("a", 9)
     yard.work(1)
     assert [one.order.run for one in yard.starts] == [ada] * 3 + [bob] * 3 + [ada] * 3
+
+
+@pytest.mark.parametrize("schedulers", [1, 2])
+def test_a_broken_strict_reserve_is_reported_until_it_is_restored(schedulers: int) -> None:
+    yard = Yard(schedulers)
+    yard.hire("a", 6)
+    for _ in range(5):
+        yard.submit(naps(1, 20))
+    yard.work(4)
+    yard.apply(classes={"urgent": {"reserve": {"job": 2, "strict": True}}})
+
+    def reported() -> list[str]:
+        gateway = Gateway(yard.rig.store, None, SimpleNamespace(now=lambda: yard.rig.now), yard.rng, "g", shards=4)
+        return asyncio.run(scheduling(gateway)).broken_reserves
+
+    yard.work(3)
+    assert reported() == []
+    yard.work(4)
+    assert reported() == ["job"]
+    yard.work(14)
+    assert [alert.over for alert in yard.rig.alerts if alert.kind == AlertKind.RESERVE_BROKEN] == [False, True]
