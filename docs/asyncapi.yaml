@@ -3416,6 +3416,13 @@ components:
           - type: 'null'
           default: null
           title: Expires
+        project:
+          anyOf:
+          - pattern: ^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$
+            type: string
+          - type: 'null'
+          default: null
+          title: Project
       required:
       - key
       title: RunRequest

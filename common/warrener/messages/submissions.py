@@ -40,6 +40,8 @@ class RunRequest(Part):
     not_before: Instant | None = None
     expires: Instant | None = None
     """It is cancelled if none of its tasks has started by then."""
+    project: ProjectText | None = None
+    """The project of this run, if it is not that of the message."""
 
 
 class Submit(Body):

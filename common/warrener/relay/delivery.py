@@ -62,7 +62,7 @@ async def _submit(client: AsyncClient, message: Submit, busy: dict[str, Overload
     """Return the runs of a submission; none while its owner has to wait."""
     if message.owner in busy:
         return {}
-    asked = [{**dict(run), "project": message.project} for run in message.runs]
+    asked = [{**dict(run), "project": run.project or message.project} for run in message.runs]
     try:
         return {run.key: run.id for run in await client.submit_many(message.workflow, asked, owner=message.owner)}
     except Overloaded as error:

@@ -66,7 +66,7 @@ class Submissions:
         if asked.strict or asked.rescue is not None:
             raise InvalidWorkflow(["strict and rescue need the gateway's answer; submit this run by a Client"])
         definition.plan(asked.params, run=RunFacts(RunId("0" * 16), self._owner, asked.logical_time))
-        run = asked.model_dump(mode="json", include={*RunRequest.model_fields}, exclude_defaults=True)
+        run = asked.model_dump(mode="json", include={*RunRequest.model_fields} - {"project"}, exclude_defaults=True)
         head = {"kind": Submit.KIND, "owner": self._owner, "project": asked.project or DEFAULT_PROJECT}
         body = json_body({**head, "runs": [run], "workflow": definition.definition})
         if len(body) > _MOST_BYTES:

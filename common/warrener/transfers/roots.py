@@ -47,6 +47,19 @@ class Roots:
         return file
 
 
+def require_directories(roots: Sequence[Path]) -> None:
+    """Check the staging roots when a worker starts.
+
+    Raises:
+        InvalidSettings: One of them is not a directory.
+    """
+    for root in roots:
+        if not (path := Path(str(root).removeprefix(READ_ONLY))).is_dir():
+            raise InvalidSettings(
+                f"WARRENER_STAGE_ROOTS names {path}, which is not a directory: create or mount it, or correct the path"
+            )
+
+
 def _refuse_root(path: Path, closed: Sequence[Path]) -> None:
     if path == Path("/"):
         raise InvalidSettings("WARRENER_STAGE_ROOTS names /, which would open every file: name the folders of the data")

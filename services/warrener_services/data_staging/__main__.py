@@ -10,6 +10,7 @@ from warrener.settings import Settings
 from warrener.ssh.hosts import SshHosts
 from warrener.transfers import open_transfers
 from warrener.transfers.inputs import KeptInputs
+from warrener.transfers.roots import require_directories
 from warrener.worker.program import run_worker, site_of
 from warrener.worker.several import Several
 
@@ -18,6 +19,7 @@ from .performer import StagePerformer
 
 async def run(settings: Settings, broker: Broker | None = None, several: Several | None = None) -> None:
     """Run until cancelled; one of `several` kinds shares their slots."""
+    require_directories(settings.stage_roots)
     closed = (
         settings.state, settings.site_folder, settings.keys_folder, settings.secrets_folder, settings.ssh_folder,
     )  # fmt: skip

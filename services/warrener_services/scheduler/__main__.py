@@ -41,6 +41,11 @@ async def run(settings: Settings, broker: Broker | None = None) -> None:
         watched(settings, "scheduler", name, broker=link, store=store),
     ):
         deployment = await migrated(store, shards=settings.shards)
+        if "shards" in settings.model_fields_set and settings.shards != deployment.shards:
+            log.warning(
+                "WARRENER_SHARDS is ignored, because the number of shards is fixed when the database is created",
+                configured=settings.shards, actual=deployment.shards,
+            )  # fmt: skip
         clock = SystemClock()
         restored = deployment.incarnations[-1] if deployment.incarnations else None
         if restored is not None:

@@ -264,7 +264,7 @@ class Engine:
         fresh = read_new(tick, deliveries)
         tick.runs.look_up(
             [
-                RunKey(body.owner, run.key, body.project)
+                RunKey(body.owner, run.key, run.project or body.project)
                 for _, body in fresh
                 if isinstance(body, Submit)
                 for run in body.runs

@@ -97,6 +97,7 @@ def check(body: bytes, now: datetime, shards: int, project: str, files: AdminFil
         request = RunRequest.model_construct(  # with every field: it would take long to find a default
             key=one.key or new_token(_rng), params=one.params, priority=one.priority, logical_time=one.logical_time,
             tags=one.tags, note=one.note, task_class=one.task_class, not_before=one.not_before, expires=one.expires,
+            project=None,
         )  # fmt: skip
         place = "" if asked.runs is None else f"runs[{n}]: "
         try:

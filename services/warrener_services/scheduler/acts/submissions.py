@@ -157,15 +157,14 @@ def _begins_here(tick: Tick, run: RunRow) -> bool:
 
 
 def _accept(tick: Tick, message: Submit, planner: Planner, request: RunRequest, misfits: Sequence[str]) -> Acceptance:
-    known, terms = tick.runs.known(RunKey(message.owner, request.key, message.project)), tick.terms
+    project = request.project or message.project
+    known, terms = tick.runs.known(RunKey(message.owner, request.key, project)), tick.terms
     if known is not None:
         return Acceptance(key=request.key, run=known.id, new=False, state=known.state)
     if misfits:
         return Acceptance(key=request.key, problems=list(misfits))
     try:
-        run = planner.run(
-            message.owner, request, now=tick.now, shards=terms.shards, rng=terms.rng, project=message.project
-        )
+        run = planner.run(message.owner, request, now=tick.now, shards=terms.shards, rng=terms.rng, project=project)
         plan = tick.fitted(planner.plan(run, request.params))
     except InvalidWorkflow as error:
         return Acceptance(key=request.key, problems=list(error.problems))

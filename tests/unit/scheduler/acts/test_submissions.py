@@ -118,3 +118,11 @@ def test_a_run_that_comes_by_message_keeps_its_tags_and_its_note(rig: Rig) -> No
     run = rig.submit({"a": call()}, RunRequest(key="k", tags=["nightly"], note="new masks"))
     rig.submit({"a": call()}, RunRequest(key="k", tags=["other"]))
     assert [mark.text for mark in rig.do(lambda tx: tx.runs.marks(run))] == ["new masks", "nightly"]
+
+
+def test_a_run_can_name_its_own_project(rig: Rig) -> None:
+    message = rig.ask({"a": call()}, RunRequest(key="k", project="nisar"), RunRequest(key="k"))
+    message = message.model_copy(update={"project": "swot"})
+    runs = [result.run for result in rig.reply(message).results]
+    assert [rig.run(run).project for run in runs] == ["nisar", "swot"]
+    assert [(result.run, result.new) for result in rig.reply(message).results] == [(run, False) for run in runs]
