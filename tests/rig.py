@@ -471,7 +471,7 @@ def _check_run(run: RunRow, rows: list[TaskRow]) -> None:
     assert run.unfinished == missing + sum(row.finished_at is None for row in rows)
     assert run.failed == sum(row.has_failed and not row.excused for row in rows)
     assert run.cancelled == counted[State.CANCELLED]
-    assert ((run.previous_state or run.state) in final) == (run.unfinished == 0)
+    assert run.rerun_pending or ((run.previous_state or run.state) in final) == (run.unfinished == 0)
     assert (run.state in final) == (run.finished_at is not None)
 
 

@@ -173,6 +173,7 @@ class Checks:
         keys = {(row[1], row[2]) for row in runs.values()}
         if len(keys) != len(runs):
             self._violate("two runs have one key")
+        self._check_concurrency(runs.values())
         for run, _, _, state, count, unfinished, failed, cancelled, finished_at, paused_at, *_ in runs.values():
             if state in FINAL_RUNS and paused_at is not None:
                 continue  # it is about to go on, in parts
@@ -188,10 +189,18 @@ class Checks:
             if (count, unfinished, failed, cancelled) != wanted:
                 self._violate(f"the run {run} counts {(count, unfinished, failed, cancelled)}, its tasks {wanted}")
             done = state in FINAL_RUNS
-            if state != "accepted" and (done != (unfinished == 0) or done != (finished_at is not None)):
+            if state != "accepted" and not runs[run].rerun_pending and (done != (unfinished == 0) or done != (finished_at is not None)):
                 self._violate(f"the run {run} is {state} with {unfinished} tasks unfinished")
             if run not in self._damage.runs:
                 self._check_needs(run, own)
+
+    def _check_concurrency(self, runs: Iterable[RunSeen]) -> None:
+        """Check that no more runs are active with one key than its `max` allows."""
+        active = [run for run in runs if run.most_runs and run.state in ("running", "cancelling")]
+        counts = Counter(run.concurrency for run in active if run.id not in self._damage.runs)
+        for run in active:
+            if run.most_runs and counts[run.concurrency] > run.most_runs:
+                self._violate(f"{counts[run.concurrency]} runs with the key {run.concurrency} are active")
 
     def _read_needs(self, run: str, own: dict[int, TaskSeen]) -> None:
         """Read the edges of a run. A task that has begun stays as it is when a revision gives it other needs."""

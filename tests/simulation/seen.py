@@ -29,6 +29,7 @@ class RunSeen(NamedTuple):
     parent_n: int | None
     concurrency: str | None
     most_runs: int | None
+    rerun_pending: bool | None
 
 
 @dataclass(frozen=True, slots=True)

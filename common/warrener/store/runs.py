@@ -68,6 +68,8 @@ class RunRow:
     previous_state: RunState | None = None
     """While it waits to restart: the state in which it had ended. `previous_finished_at` is the time of that end."""
     previous_finished_at: datetime | None = None
+    rerun_pending: bool | None = None
+    """Whether tasks are being stopped for a rerun. Meanwhile it does not end, and starts no cleanup or finally."""
     revised: bool = field(default=False, init=False)
     """Whether its definition, its parameters or its priority have changed since it was read."""
 

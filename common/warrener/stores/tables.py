@@ -242,6 +242,7 @@ runs = Table(
     Column("queue_priority", SmallInteger),
     Column("previous_state", Text),  # while it waits to restart
     Column("previous_finished_at", Moment),
+    Column("rerun_pending", Boolean),  # while tasks are being stopped for a rerun
     _partial("runs_queued", IS_QUEUED, "id"),
     _partial("runs_not_before", text("not_before IS NOT NULL"), "not_before"),
     _partial("runs_expires_at", text("expires_at IS NOT NULL"), "expires_at"),

@@ -46,6 +46,8 @@ class TickRuns:
         """The crash points behind the commit of this tick: it leaves work on a run to later ticks."""
         self.ended_children: list[RunRow] = []
         """Runs that worked for a task of another run, which does not know of their end yet."""
+        self._released: dict[RunId, RunRow] = {}
+        """Runs whose `rerun_pending` was cleared since the last count."""
         self.ended: list[RunRow] = []
         """Runs that have given up their admission slots in this tick. They may have restarted since."""
         self.stirred: set[str] = set()
@@ -190,12 +192,19 @@ class TickRuns:
         self.ended.append(run)
         self._out.run_event(run)
 
+    def set_rerun_pending(self, run: RunRow, *, is_pending: bool) -> None:
+        """Keep a run from ending while tasks stop for a rerun, or let the next count decide about its end."""
+        if run.rerun_pending and not is_pending:
+            self._released[run.id] = run
+        run.rerun_pending = is_pending or None
+        self.touch(run)
+
     def count(self, finished: Iterable[TaskRow]) -> tuple[list[RunRow], list[RunRow]]:
         """Count ended tasks into their runs, and end the runs that are complete.
 
         Return those that seem to have only their closing tasks left, and those that a failure should halt.
         """
-        counted: dict[RunId, RunRow] = {}
+        counted, self._released = self._released, {}
         for row in finished:
             run = counted[row.run] = self[row.run]
             run.unfinished -= 1
@@ -203,8 +212,11 @@ class TickRuns:
             if is_said(row.policy, "decides") and row.state is not State.SKIPPED:
                 run.outcome = RunState.SUCCEEDED if row.state is State.SUCCEEDED else RunState.FAILED
             run.cancelled += row.state in COUNTS_AS_CANCELLED
-        for run in counted.values():
-            if run.unfinished == 0:
+        for run in [*counted.values()]:
+            if run.rerun_pending:
+                self._book.look_by(self._now)  # the last task that the rerun waits for may have stopped
+                del counted[run.id]
+            elif run.unfinished == 0:
                 self.move(run, ending(failed=run.failed, cancelled=run.cancelled, outcome=run.outcome))
         going = [run for run in counted.values() if run.unfinished]
         return (

@@ -123,6 +123,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("queue_priority", sa.SmallInteger),
         sa.Column("previous_state", sa.Text),
         sa.Column("previous_finished_at", sa.BigInteger),
+        sa.Column("rerun_pending", sa.Boolean),
         sa.PrimaryKeyConstraint("id"),
         sa.UniqueConstraint("project", "owner", "key", name="runs_project_owner_key"),
     )

@@ -172,6 +172,8 @@ def carry_out(tick: Tick, run: RunRow, intent: Intent) -> bool:
             return False
     except Unfit as error:
         problem = storable(str(error))  # it may repeat what somebody has sent
+    if intent.what == "rerun":
+        tick.runs.set_rerun_pending(run, is_pending=False)
     if intent.what not in ("release", "reline", "lend", "admit"):
         _keep(tick, intent, problem)
     return True
@@ -189,7 +191,7 @@ def cancel_runs(tick: Tick, message: CancelRuns) -> None:
     for run in found.values():
         if run.owner == message.owner and tick.book.owns(run.shard):
             detail = operator_cancel(run)
-            waits = tick.full or run.reopens or run.previous_state is not None
+            waits = tick.full or run.reopens or run.previous_state is not None or run.rerun_pending
             if waits or not cancel_run(tick, run.id, message.reason, detail):
                 tick.changes.wanted.append(Wish(run.id, "cancel", tick.now, message.reason, detail))
                 tick.book.look_at = tick.now
@@ -344,6 +346,7 @@ def _rerun(tick: Tick, run: RunRow, intent: Intent) -> bool:
         if row.state is not State.CANCELLING:
             cancel_task(tick, row, "it runs again")
     if busy or course.waits_for_a_cancel(again):
+        tick.runs.set_rerun_pending(run, is_pending=True)
         return False  # once they have stopped
     reshaped = take_new_form(tick, run, course, again, fresh)
     reopen(tick, run, course, again, reshaped=reshaped, counted=counted, named=named)
@@ -479,9 +482,20 @@ def _cancel(tick: Tick, run: RunRow, intent: Intent) -> bool:
     if run.previous_state is not None:
         admission.withdraw_restart(tick, run, before=intent.id)
         return True
+    if run.rerun_pending:
+        _refuse_earlier_restarts(tick, run, intent)
+        tick.runs.set_rerun_pending(run, is_pending=False)
     if run.reopens and not _withdraw(tick, run, intent):  # else the parts come first: thinking them through has failed
         return False
     return cancel_run(tick, run.id, intent.reason, intent.detail)
+
+
+def _refuse_earlier_restarts(tick: Tick, run: RunRow, cancel: Intent) -> None:
+    for one in tick.tx.intents.of_run(run.id):
+        if one.id < cancel.id and one.what in REOPENING and one.id not in tick.changes.done:
+            tick.changes.done.append(one.id)
+            tick.book.aside.pop((run.id, one.id), None)  # SQLite may give the next one this number
+            _keep(tick, one, _WITHDRAWN)
 
 
 def _withdraw(tick: Tick, run: RunRow, cancel: Intent) -> bool:
@@ -489,11 +503,7 @@ def _withdraw(tick: Tick, run: RunRow, cancel: Intent) -> bool:
 
     Tasks that were opened by then are cancelled; the run keeps the counts that it ended with.
     """
-    for one in tick.tx.intents.of_run(run.id):
-        if one.id < cancel.id and one.what in REOPENING:
-            tick.changes.done.append(one.id)
-            tick.book.aside.pop((run.id, one.id), None)  # SQLite may give the next one this number
-            _keep(tick, one, _WITHDRAWN)
+    _refuse_earlier_restarts(tick, run, cancel)
     rows, are_all = _some_open(tick, run, AT_ONCE)
     for row in rows:
         tick.note(row)

@@ -28,6 +28,7 @@ from .maps import begin_items, close_map, end_item, forget_items, map_row, open_
 
 ASKS = "it waits for a person: warrener approve"
 """The message of a task that waits to be approved."""
+_CLEANUP_RECHECK = timedelta(seconds=1)
 _FAILURES = ("failed", "done")
 """The conditions by which a task follows a failure."""
 
@@ -225,7 +226,11 @@ def _excuse(tick: Tick, row: TaskRow, handler: TaskRow) -> None:
 
 def stand_in_line(tick: Tick, row: TaskRow) -> None:
     """Begin a task whose needs are met: decide what was left open for their ends, and make it ready."""
-    if not row.templated and row.kind != Kind.WORKFLOW:
+    if is_said(row.policy, "cleans") and tick.runs.named({row.run})[row.run].rerun_pending:
+        tick.note(row)  # the task that it cleans up after may only have been stopped in order to run again
+        row.due_at = tick.now + _CLEANUP_RECHECK
+        tick.book.look_by(row.due_at)
+    elif not row.templated and row.kind != Kind.WORKFLOW:
         _evaluate_and_begin(tick, row)
     elif tick.is_long or not tick.cpu.allows(row):
         tick.note(row)
