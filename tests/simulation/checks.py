@@ -189,7 +189,8 @@ class Checks:
             if (count, unfinished, failed, cancelled) != wanted:
                 self._violate(f"the run {run} counts {(count, unfinished, failed, cancelled)}, its tasks {wanted}")
             done = state in FINAL_RUNS
-            if state != "accepted" and not runs[run].rerun_pending and (done != (unfinished == 0) or done != (finished_at is not None)):
+            is_between = state == "accepted" or runs[run].rerun_pending
+            if not is_between and (done != (unfinished == 0) or done != (finished_at is not None)):
                 self._violate(f"the run {run} is {state} with {unfinished} tasks unfinished")
             if run not in self._damage.runs:
                 self._check_needs(run, own)

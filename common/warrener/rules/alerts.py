@@ -55,7 +55,7 @@ class AlertKind(StrEnum):
     GRACE_MISSED = "grace-missed"  # no worker could start a task in its grace; over: it was given another go
     DEADLINE_MISSED = "deadline-missed"  # a result was not there when it was due; over: it came
     DEADLINE_FORESEEN = "deadline-foreseen"  # the expected path of a run no longer fits; over: the run has ended
-    SCHEDULE_TROUBLE = "schedule-trouble"  # fires get no runs, against their rules; over: the schedule keeps up again
+    SCHEDULE_TROUBLE = "schedule-trouble"  # fires are lost, or held back too long; over: the schedule keeps up again
     WAIT_STUCK = "wait-stuck"  # half the timeout of a wait has passed; over: the wait has ended
     DATA_STALE = "data-stale"  # a data set has had no usable version for too long; over: it has one
     DATA_CHECK = "data-check"  # a check of a version has failed; over: a later one is sound
@@ -108,7 +108,7 @@ RULES: Mapping[str, Rule] = MappingProxyType(
         AlertKind.GRACE_MISSED: Rule(_E, "task expired", "tasks expired", "given another go"),
         AlertKind.DEADLINE_MISSED: Rule(_E, "deadline missed", "deadlines missed", "done late"),
         AlertKind.DEADLINE_FORESEEN: Rule(_W, "run will be late", "runs will be late", "ended"),
-        AlertKind.SCHEDULE_TROUBLE: Rule(_E, "schedule loses fires", "schedules lose fires", "keeping up again"),
+        AlertKind.SCHEDULE_TROUBLE: Rule(_E, "schedule falls behind", "schedules fall behind", "keeping up again"),
         AlertKind.WAIT_STUCK: Rule(_W, "long wait", "long waits", "over"),
         AlertKind.DATA_STALE: Rule(_E, "stale data set", "stale data sets", "fresh again"),
         AlertKind.DATA_CHECK: Rule(_E, "check of data failed", "checks of data failed", "sound again"),

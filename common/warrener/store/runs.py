@@ -70,6 +70,8 @@ class RunRow:
     previous_finished_at: datetime | None = None
     rerun_pending: bool | None = None
     """Whether tasks are being stopped for a rerun. Meanwhile it does not end, and starts no cleanup or finally."""
+    retry_class: str | None = None
+    """The class that sets the default `retry` in place of `task_class`. If empty, each task's own class sets it."""
     revised: bool = field(default=False, init=False)
     """Whether its definition, its parameters or its priority have changed since it was read."""
 

@@ -22,6 +22,7 @@ CLOCK = ""
 """The origin of a schedule's own fires. Those of a backfill have its id."""
 HAND = "hand:"
 """The beginning of the origin of a fire that a person has triggered; the id of its run follows."""
+BACKFILL_CLASS = "batch"
 
 BackfillWish = Literal["running", "paused", "cancelled"]
 
@@ -133,7 +134,8 @@ class BackfillRow:
     parallel: int
     newest_first: bool
     again: bool
-    task_class: str
+    task_class: str | None
+    """The class that was chosen. Without one, tasks have the class `BACKFILL_CLASS`, but keep their own retries."""
     total: int
     by: str
     at: datetime
@@ -242,6 +244,12 @@ class Fires(Protocol):
 
         The runs of the clock and of backfills count, until their fires are folded.
         """
+        ...
+
+    def run_times(
+        self, schedule: str, begins: datetime, ends: datetime, limit: int, *, newest_first: bool = False
+    ) -> Sequence[datetime]:
+        """Return the first logical times from `begins` and before `ends` that have a scheduled or backfilled run."""
         ...
 
     def ends(self, backfill: BackfillRow) -> Mapping[str, int]:

@@ -243,6 +243,7 @@ runs = Table(
     Column("previous_state", Text),  # while it waits to restart
     Column("previous_finished_at", Moment),
     Column("rerun_pending", Boolean),  # while tasks are being stopped for a rerun
+    Column("retry_class", Text),  # the class that sets default retries, if not task_class; empty: that of each task
     _partial("runs_queued", IS_QUEUED, "id"),
     _partial("runs_not_before", text("not_before IS NOT NULL"), "not_before"),
     _partial("runs_expires_at", text("expires_at IS NOT NULL"), "expires_at"),
@@ -776,7 +777,7 @@ backfills = Table(
     Column("newest_first", Boolean, nullable=False),
     Column("again", Boolean, nullable=False),
     Column("only_failed", Boolean, nullable=False, server_default=text("false")),
-    Column("task_class", Text, nullable=False),
+    Column("task_class", Text),  # null: batch, but without its retries
     Column("total", Integer, nullable=False),
     Column("by", Text, nullable=False),
     Column("at", Moment, nullable=False),

@@ -52,6 +52,8 @@ class RunFacts:
     task_class: str | None = None
     project: str = DEFAULT_PROJECT
     is_inner: bool = False
+    retry_class: str | None = None
+    """As in `RunRow`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -121,7 +121,14 @@ def make_run(
 def facts_of(run: RunRow) -> RunFacts:
     """Return the facts of a run for its templates."""
     return RunFacts(
-        run.id, run.owner, run.logical_time, run.priority, run.task_class, run.project, run.parent is not None
+        run.id,
+        run.owner,
+        run.logical_time,
+        run.priority,
+        run.task_class,
+        run.project,
+        run.parent is not None,
+        run.retry_class,
     )
 
 

@@ -54,6 +54,15 @@ async def test_the_rule_of_a_moment_is_that_of_its_version(store: Store) -> None
     assert rules == [None, FIRST.rule, "later"]
 
 
+async def test_run_times_are_those_with_a_scheduled_or_backfilled_run(store: Store) -> None:
+    started = [fire._replace(run=RUN) for fire in FIRES]
+    more = [started[1]._replace(origin="b"), started[2]._replace(origin=HAND + RUN), FIRES[3]]
+    await write(store, Changes(fires=[*started[:2], *more, *started[4:]]))
+    span = NAME, TIMES[1], TIMES[5]
+    assert await store.read(lambda tx: tx.fires.run_times(*span, 9)) == [TIMES[1], TIMES[4]]
+    assert await store.read(lambda tx: tx.fires.run_times(*span, 1, newest_first=True)) == [TIMES[4]]
+
+
 async def test_a_backfill_knows_its_runs(store: Store) -> None:
     backfill = BackfillRow(FIRST, "b", TIMES[0], TIMES[2], 1, False, False, "batch", 2, "me", NOW, NOW)
     await store.transact(lambda tx: (tx.schedules.deploy(FIRST, 1), tx.schedules.add_backfill(backfill)))

@@ -54,7 +54,9 @@ class BackfillAsked(ByAsked):
     newest_first: bool = False
     again: bool = Field(default=False, description="Also run the logical times that have a run.")
     failed: bool = Field(default=False, description="Only the logical times whose latest run failed or was cancelled.")
-    task_class: NameText = Field(default="batch", description="The class of every task.")
+    task_class: NameText | None = Field(
+        default=None, description="The class of every task. Default: batch, but with the workflow's own retries."
+    )
     confirmed: bool = Field(default=False, description=f"Needed for more than {UNASKED:,} runs.")
     dry_run: bool = Field(default=False, description="Only tell what would run.")
 

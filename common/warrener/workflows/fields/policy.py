@@ -100,6 +100,8 @@ class Policy(BaseModel):
     abort_on: AbortOn | None = None
     approve: Approve | None = None
     task_class: str = ""
+    retry_class: str | None = None
+    """Of a task with an inner run: the `retry_class` of that run."""
     within: Within = "path"
     """The order of its class among tasks of one level and deadline."""
     requires: Requires = ()

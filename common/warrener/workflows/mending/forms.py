@@ -12,8 +12,8 @@ from warrener.workflows.planning import TaskPlan
 
 _TERMS = {
     "timeout_s", "lease_s", "grace_s", "deadline_s", "expect_s", "retry", "on_lost", "on_site_lost", "group", "groups",
-    "run_site", "portable", "task_class", "within", "requires", "prefer", "spread", "together", "grace_from",
-    "deadline_at",
+    "run_site", "portable", "task_class", "retry_class", "within", "requires", "prefer", "spread", "together",
+    "grace_from", "deadline_at",
 }  # fmt: skip
 _BOUNDS = ("max_parallel", "tolerate", "on_failure")
 

@@ -66,7 +66,9 @@ def _changed(task: TaskPlan, run: RunFacts, rule: ClassRule, file: Scheduling) -
     if priority > most:
         where = f"tasks.{task.name}.priority" if run.priority is None else "priority"
         raise InvalidWorkflow([f"{where}: {priority} is more than the class {name} allows: {most}"])
-    policy = task.policy.model_copy(update={"task_class": name, **_filled(task, fields)})
+    policy = task.policy.model_copy(
+        update={"task_class": name, **_filled(task, fields), **_retry(task, run, rule, name, file)}
+    )
     quota = [] if file.quota(run.owner).max_running is None else [Use(QUOTA + run.owner, 1)]
     lane = with_uses(task.lane, [*_limits(task, fields), *quota])
     text = policy.model_dump_json(exclude_defaults=True)
@@ -91,6 +93,21 @@ def _filled(task: TaskPlan, fields: ClassFields) -> dict[str, Any]:
             found[name] = usual.total_seconds()
     if task.policy.deadline_at is not None:
         found.pop("deadline_s", None)
-    if fields.retry is not None and "retry" not in task.said:
-        found["retry"] = fields.retry
     return found
+
+
+def _retry(task: TaskPlan, run: RunFacts, rule: ClassRule, name: str, file: Scheduling) -> dict[str, Any]:
+    """Return the policy fields by which a class sets retries. A `retry` in the workflow always wins.
+
+    Args:
+        task: The task as its workflow describes it.
+        run: The facts of its run.
+        rule: The rule of the scheduling file that matches the run.
+        name: The class that the task gets.
+        file: The scheduling file.
+    """
+    own = None if run.retry_class is None else run.retry_class or task.policy.task_class
+    if task.kind is Kind.WORKFLOW:  # its inner run inherits the class
+        return {"retry_class": "" if "retry" in task.said else own}
+    retry = file.classes.get(name if own is None else own or rule.task_class or DEFAULT_CLASS, _NO_CLASS).retry
+    return {} if retry is None or "retry" in task.said or task.kind in WITHOUT_WORKERS else {"retry": retry}

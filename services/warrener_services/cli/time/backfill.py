@@ -48,7 +48,9 @@ def backfill(
     newest_first: Annotated[bool, typer.Option("--newest-first", help="Begin with the latest logical time.")] = False,
     again: Annotated[bool, typer.Option("--again", help="Also run the logical times that have a run.")] = False,
     failed: Annotated[bool, typer.Option("--failed", help="Only times whose latest run did not succeed.")] = False,
-    task_class: Annotated[str, typer.Option("--class", help="The class of every task.")] = "batch",
+    task_class: Annotated[
+        str | None, typer.Option("--class", help="The class of every task. Default: batch, without its retries.")
+    ] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would run.")] = False,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask before more than 1,000 runs.")] = False,
     detach: Annotated[bool, typer.Option("--detach", "-d", help="Print its id, and do not watch it.")] = False,

@@ -15,7 +15,7 @@ from warrener.ids import new_token
 from warrener.rules.time.rhythms import JUST
 from warrener.rules.time.schedule import Schedule
 from warrener.store import Transaction
-from warrener.store.schedules import BackfillRow, BackfillWish
+from warrener.store.schedules import BACKFILL_CLASS, BackfillRow, BackfillWish
 from warrener.values.problems import printable
 from warrener.values.zones import SECOND, moment_in, stamp
 from warrener.workflows.time.reading import schedule_of
@@ -36,9 +36,13 @@ async def begin(gateway: Gateway, caller: Caller, name: str, asked: BackfillAske
     if asked.again and asked.failed:
         raise InvalidWorkflow(["`again` runs all logical times, and `failed` only the failed ones; choose one"])
     deployed, now = (await gateway.read(lambda tx: scheduled(tx, name))).deployed, gateway.clock.now()
-    times = await asyncio.to_thread(lambda: _times(schedule_of(deployed.rule or ""), asked, now))
+    schedule = await asyncio.to_thread(schedule_of, deployed.rule or "")
+    span = _range(schedule, asked, now)
+    # A failure may have a logical time that an earlier version of the schedule had.
+    recorded = await gateway.read(lambda tx: tx.fires.run_times(name, *span, _MOST_TIMES + 1)) if asked.failed else ()
+    times = await asyncio.to_thread(_times, schedule, *span, recorded)
     definition = await gateway.read(lambda tx: definition_in(tx, deployed))
-    await try_run(gateway, caller, deployed, definition, times[0], task_class=asked.task_class)
+    await try_run(gateway, caller, deployed, definition, times[0], task_class=asked.task_class or BACKFILL_CLASS)
     row = BackfillRow(
         deployed, asked.id or new_token(gateway.rng), times[0], times[-1] + SECOND, asked.parallel, asked.newest_first,
         asked.again, asked.task_class, len(times), asked.by, now,
@@ -79,13 +83,19 @@ def _known(tx: Transaction, backfill: str) -> BackfillRow:
     return row
 
 
-def _times(schedule: Schedule, asked: BackfillAsked, now: datetime) -> list[datetime]:
-    """Return the logical times of a range that have passed; `from` and `until` of the schedule do not count."""
+def _range(schedule: Schedule, asked: BackfillAsked, now: datetime) -> tuple[datetime, datetime]:
+    """Return the start and the end of the part of the requested range that has passed."""
     try:
         begins_at, ends_at = moment_in(asked.begins, schedule.zone), moment_in(asked.ends, schedule.zone, is_end=True)
     except ValueError as error:
         raise InvalidWorkflow([str(error)]) from None
-    times = [*islice(schedule.timetable.within(begins_at, min(ends_at, now)).times(begins_at - JUST), _MOST_TIMES + 1)]
+    return begins_at, min(ends_at, now)
+
+
+def _times(schedule: Schedule, begins_at: datetime, ends_at: datetime, recorded: Sequence[datetime]) -> list[datetime]:
+    """Return the logical times of a range, with the recorded ones. The schedule's `from` and `until` are ignored."""
+    scheduled_times = islice(schedule.timetable.within(begins_at, ends_at).times(begins_at - JUST), _MOST_TIMES + 1)
+    times = sorted({*scheduled_times, *recorded})[: _MOST_TIMES + 1]
     span = f"from {stamp(begins_at)} to {stamp(ends_at)}"
     if not times:
         raise InvalidWorkflow([f"the schedule has no logical time {span} that has passed"])

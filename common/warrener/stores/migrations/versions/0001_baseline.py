@@ -124,6 +124,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("previous_state", sa.Text),
         sa.Column("previous_finished_at", sa.BigInteger),
         sa.Column("rerun_pending", sa.Boolean),
+        sa.Column("retry_class", sa.Text),
         sa.PrimaryKeyConstraint("id"),
         sa.UniqueConstraint("project", "owner", "key", name="runs_project_owner_key"),
     )
@@ -667,7 +668,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("newest_first", sa.Boolean, nullable=False),
         sa.Column("again", sa.Boolean, nullable=False),
         sa.Column("only_failed", sa.Boolean, nullable=False, server_default=sa.text("false")),
-        sa.Column("task_class", sa.Text, nullable=False),
+        sa.Column("task_class", sa.Text),
         sa.Column("total", sa.Integer, nullable=False),
         sa.Column("by", sa.Text, nullable=False),
         sa.Column("at", sa.BigInteger, nullable=False),

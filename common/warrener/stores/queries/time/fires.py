@@ -77,6 +77,14 @@ class SqlFires:
         latest = {row[0]: row[1] for row in rows}
         return {time for time, state in latest.items() if state in (RunState.FAILED, RunState.CANCELLED)}
 
+    def run_times(
+        self, schedule: str, begins: datetime, ends: datetime, limit: int, *, newest_first: bool = False
+    ) -> Sequence[datetime]:
+        time = fires.c.logical_time
+        ours = fires.c.schedule == schedule, fires.c.run.is_not(None), ~fires.c.origin.startswith(HAND)
+        query = select(time).distinct().where(*ours, time >= begins, time < ends)
+        return self._connection.scalars(query.order_by(time.desc() if newest_first else time).limit(limit)).all()
+
     def ends(self, backfill: BackfillRow) -> Mapping[str, int]:
         query = select(_RUN_STATE, func.count()).select_from(_WITH_RUNS)
         ours = fires.c.schedule == backfill.deployed.schedule, fires.c.origin == backfill.id, _RUN_STATE.is_not(None)

@@ -156,6 +156,7 @@ def _new_child(tick: Tick, row: TaskRow, before: RunRow | None = None) -> RunRow
     child.id = new_run_id(child.accepted_at, parent.shard, tick.terms.rng)
     child.key, child.parent, child.parent_n = child.id, row.run, row.n
     child.logical_time, child.task_class = parent.logical_time, policy_of(row.policy).task_class or None
+    child.retry_class = policy_of(row.policy).retry_class
     planner = Planner(definition)
     try:
         plan = tick.fitted(planner.plan(child, request.params))

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import datetime
 from itertools import islice
 
 from warrener.rules.time.days import Direction
+from warrener.rules.time.rhythms import JUST
+from warrener.rules.time.schedule import Schedule
 from warrener.rules.time.timetable import FireReason
 from warrener.store.schedules import BackfillRow, ScheduleRow, new_fire
-from warrener.workflows.time.reading import schedule_of
+from warrener.workflows.time.reading import readable_schedule, schedule_of
 
 from .ledger import AT_ONCE, LOOK_AGAIN, FireLedger
+
+_MAX_VERSIONS = 100
 
 
 def fill(ledger: FireLedger, row: ScheduleRow, backfill: BackfillRow) -> datetime | None:
@@ -23,9 +28,7 @@ def fill(ledger: FireLedger, row: ScheduleRow, backfill: BackfillRow) -> datetim
     if not slots.has_room(row.name, backfill.id, backfill.parallel):
         return now + LOOK_AGAIN
     schedule = schedule_of(backfill.deployed.rule or "")
-    timetable = schedule.timetable.within(backfill.begins_at, backfill.ends_at)
-    direction = Direction.EARLIER if backfill.newest_first else Direction.LATER
-    times = [*islice(timetable.times(backfill.cursor, direction), AT_ONCE)]
+    times = _next_times(ledger, backfill, schedule)
     left_out = _left_out(ledger, backfill, times)
     for logical in times:
         fire = new_fire(backfill.deployed, logical, backfill.id, schedule.zone, now)
@@ -39,7 +42,7 @@ def fill(ledger: FireLedger, row: ScheduleRow, backfill: BackfillRow) -> datetim
             backfill.deployed.owner
         ):
             return now + LOOK_AGAIN
-        elif ledger.start(fire, backfill.deployed, schedule, backfill).run is None:
+        elif ledger.start(fire, backfill.deployed, _schedule_at(ledger, row, schedule, logical), backfill).run is None:
             backfill.refused += 1
         else:
             backfill.started += 1
@@ -49,6 +52,32 @@ def fill(ledger: FireLedger, row: ScheduleRow, backfill: BackfillRow) -> datetim
         return now if len(times) == AT_ONCE else now + LOOK_AGAIN
     backfill.finished_at = now
     return None
+
+
+def _next_times(ledger: FireLedger, backfill: BackfillRow, schedule: Schedule) -> list[datetime]:
+    """Return the next logical times of a backfill. With `only_failed`, these include the times of earlier versions."""
+    timetable = schedule.timetable.within(backfill.begins_at, backfill.ends_at)
+    is_backwards, cursor = backfill.newest_first, backfill.cursor
+    times = {*islice(timetable.times(cursor, Direction.EARLIER if is_backwards else Direction.LATER), AT_ONCE)}
+    if backfill.only_failed:
+        rest = (backfill.begins_at, cursor) if is_backwards else (cursor + JUST, backfill.ends_at)
+        times.update(
+            ledger.tick.tx.fires.run_times(backfill.deployed.schedule, *rest, AT_ONCE, newest_first=is_backwards)
+        )
+    return sorted(times, reverse=is_backwards)[:AT_ONCE]
+
+
+def _schedule_at(ledger: FireLedger, row: ScheduleRow, schedule: Schedule, logical: datetime) -> Schedule:
+    """Return a schedule with the timetable that a logical time belongs to, so that `previous` and `next` fit it."""
+
+    def has_time(one: Schedule) -> bool:
+        return one.timetable.within().seek(logical - JUST) == logical
+
+    if has_time(schedule):
+        return schedule
+    rules = dict.fromkeys(one.rule for one in ledger.tick.tx.schedules.versions(row.name, _MAX_VERSIONS))
+    earlier = next(filter(has_time, filter(None, map(readable_schedule, rules))), schedule)
+    return replace(schedule, timetable=earlier.timetable, zone=earlier.zone)
 
 
 def _left_out(ledger: FireLedger, backfill: BackfillRow, times: list[datetime]) -> set[datetime]:

@@ -7,6 +7,7 @@ from functools import partial
 from zoneinfo import ZoneInfo
 
 from warrener.rules.alerts import Alert, AlertKind
+from warrener.rules.time.rhythms import JUST
 from warrener.rules.time.schedule import MOST_WAITING, Schedule
 from warrener.rules.time.timetable import FireReason
 from warrener.runs import RunState
@@ -43,8 +44,27 @@ class Firing:
         again_at = None if self._expects_newer(due_at) else self._start_waiting()
         row.waiting = self._queued
         if self._schedule.holds_back(row.waiting):
-            return again_at
+            due_at = self._alert_if_held_too_long()
         return min(filter(None, (due_at, again_at)), default=None)
+
+    def _alert_if_held_too_long(self) -> datetime | None:
+        """Alert if `max_waiting` has held the next fire for longer than `late`; otherwise return when it will have."""
+        late_at = self._next_is_late_at()
+        if late_at is not None and late_at <= self._now:
+            self._trouble("falls behind: `max_waiting` has held back its next fire for longer than `late`")
+            return None
+        return late_at
+
+    def _next_is_late_at(self) -> datetime | None:
+        """Return the first moment at which the next fire, which has no row yet, is later than `late`."""
+        logical, schedule = self._schedule.timetable.seek(self._row.cursor), self._schedule
+        return None if logical is None else schedule.due_at(self._row.name, logical) + schedule.late + JUST
+
+    def _keeps_up(self) -> bool:
+        if self._schedule.max_waiting is None:
+            return 2 * self._queued < MOST_WAITING
+        late_at = self._next_is_late_at()
+        return late_at is None or self._now < late_at
 
     @property
     def _queued(self) -> int:
@@ -98,7 +118,7 @@ class Firing:
             self._supersede(fire)
         elif ahead >= MOST_WAITING:
             self._ledger.skip(fire, FireReason.QUEUE_FULL)
-            self._trouble(f"{MOST_WAITING:,} of them wait for their turn, and later ones are skipped")
+            self._trouble(f"loses fires: {MOST_WAITING:,} of them wait for their turn, and later ones are skipped")
         else:
             self._waiting.append(self._ledger.keep(fire))
 
@@ -145,18 +165,18 @@ class Firing:
         if row.filled_to is not None and logical <= row.filled_to and self._ledger.with_runs(row.name, [logical]):
             self._ledger.skip(fire, FireReason.EXISTS, "a backfill has run it")
         elif (decided := self._ledger.start(fire, row.deployed, self._schedule)).run is None:
-            self._trouble(decided.detail or "")
-        elif row.is_troubled and 2 * self._queued < MOST_WAITING:
+            self._trouble(f"loses fires: {decided.detail or ''}")
+        elif row.is_troubled and self._keeps_up():
             row.is_troubled = False
             self._tick.alert(_alert(row.deployed, "keeps up again", over=True))
 
     def _fire(self, logical: datetime) -> FireRow:
         return new_fire(self._row.deployed, logical, CLOCK, self._schedule.zone, self._now)
 
-    def _trouble(self, why: str) -> None:
+    def _trouble(self, says: str) -> None:
         if not self._row.is_troubled:
             self._row.is_troubled = True
-            self._tick.alert(_alert(self._row.deployed, f"loses fires: {why}"))
+            self._tick.alert(_alert(self._row.deployed, says))
 
 
 def wind_up(ledger: FireLedger, row: ScheduleRow) -> None:

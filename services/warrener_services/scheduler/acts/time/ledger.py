@@ -11,7 +11,16 @@ from warrener.messages.submissions import RunRequest
 from warrener.rules.time.schedule import Schedule
 from warrener.rules.time.timetable import FireReason
 from warrener.store.runs import RunRow
-from warrener.store.schedules import CLOCK, BackfillRow, DeployedRow, FireRow, FireState, ScheduleRow, home_shard
+from warrener.store.schedules import (
+    BACKFILL_CLASS,
+    CLOCK,
+    BackfillRow,
+    DeployedRow,
+    FireRow,
+    FireState,
+    ScheduleRow,
+    home_shard,
+)
 from warrener.values.bounds import storable
 from warrener.values.zones import stamp
 from warrener.workflows.definition import Definition
@@ -101,7 +110,7 @@ class FireLedger:
         tick, terms, planner, work = self.tick, self.tick.terms, Planner(definition, len(self.tick.runs.new)), Effort()
         try:
             params = params_at(schedule, fire.logical_time, work)
-            task_class = None if backfill is None else backfill.task_class
+            task_class = None if backfill is None else backfill.task_class or BACKFILL_CLASS
             request = RunRequest(key="fire", params=params, logical_time=fire.logical_time, task_class=task_class)
             run = planner.run(
                 deployed.owner, request, now=tick.now, shards=terms.shards, rng=terms.rng, project=deployed.project
@@ -115,6 +124,7 @@ class FireLedger:
         run.origin = fire.origin
         if backfill is not None:
             run.origin_max, run.when_full = backfill.parallel, None
+            run.retry_class = None if backfill.task_class else ""
         run.counts_from = fire.logical_time if fire.origin == CLOCK and fire.reason is None else None
         return run
 

@@ -257,7 +257,7 @@ def test_an_item_that_runs_again_with_what_was_cleaned_up_counts_once(rig: Rig, 
         end(rig, caller, "after")
         if again:
             fail(rig, caller, "bad")
-        end(rig, caller, "clean", "drop")
+        end(rig, caller, "drop", "clean")
         assert rig.run(run).state == RunState.FAILED
         if again:
             assert ask(rig, run, "rerun", tasks=["n[0]"]) is None

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
 from mill import Mill
@@ -142,3 +144,52 @@ def test_a_time_whose_older_run_is_retried_is_not_repeated() -> None:
     for run in (one.run for one in mill.fires() if one.run):
         mill.archive(run)
     assert mill.backfill(*day, failed=True, dry_run=True).times == []
+
+
+@pytest.mark.parametrize("task_class", [None, "batch"])
+@pytest.mark.parametrize(
+    ("inner", "outer", "by_default", "with_batch"),
+    [
+        ({}, None, 0, 3),
+        ({"retry": 1}, None, 1, 1),
+        ({"class": "batch"}, None, 3, 3),
+        ({}, {}, 0, 3),
+        ({}, {"class": "batch"}, 3, 3),
+        ({}, {"retry": 0}, 0, 0),
+        ({"retry": 1}, {"retry": 0}, 1, 1),
+    ],
+)
+def test_a_backfill_adds_retries_only_if_its_class_is_chosen(
+    task_class: str | None, inner: dict[str, Any], outer: dict[str, Any] | None, by_default: int, with_batch: int
+) -> None:
+    mill, tasks, top = Mill(), {"a": call(**inner)}, {}
+    if outer is not None:
+        tasks, top = {"sub": {"workflow": "in", **outer}}, {"workflows": {"in": {"tasks": tasks}}}
+    mill.put_up("w", tasks, schedule="@daily", **top)
+    mill.backfill("2026-01-01", "2026-01-01", task_class=task_class)
+    mill.later()
+    (order,) = mill.flying()
+    task = mill.task(order.run)
+    assert (policy_of(task.policy).retry.count, task.priority) == (with_batch if task_class else by_default, 2)
+
+
+@pytest.mark.parametrize("newest_first", [False, True])
+def test_failures_are_repeated_after_a_deploy_has_moved_the_hour(newest_first: bool) -> None:
+    mill, days = Mill(), ("2026-03-02", "2026-03-04")
+
+    def deploy(hour: int) -> None:
+        schedule = {"cron": f"0 {hour} * * *", "params": {"day": "{{ previous | date }}"}}
+        mill.put_up("w", {"a": call(retry=0)}, params={"day": ""}, schedule=schedule)
+
+    deploy(2)
+    for day, report in ((2, {"cause": "exit"}), (3, {}), (4, {"cause": "exit"})):
+        mill.go_to(f"2026-03-0{day}T02:00Z")
+        mill.end(**report)
+    failed = [(run.logical_time, run.params) for run in mill.runs_of("w") if run.state == "failed"]
+    deploy(1)
+    mill.later()
+    backfill = mill.backfill(*days, failed=True, parallel=5, newest_first=newest_first)
+    mill.later()
+    assert sorted((run.logical_time, run.params) for run in mill.runs_of("w")[3:]) == failed
+    progress = mill.progress(backfill)
+    assert (progress.started, progress.existing) == (2, progress.total - 2)

@@ -335,3 +335,23 @@ def test_dropped_fires_leave_a_row_however_many_deploys_no_scheduler_saw(
     office.go_to("12:06")
     is_kept = then and not is_damaged
     assert office.ledger()[1:] == (["12:01 waiting", "12:02 changed"] if is_kept else ["12:01 changed"])
+
+
+def test_a_schedule_that_max_waiting_holds_back_for_too_long_raises_one_alert() -> None:
+    office = Office()
+    office.deploy({"every": "1m", "misfire": "all", "max_waiting": 1, "late": "3m"})
+
+    def alerts() -> list[bool]:
+        return [alert.over for alert in office.alerts if alert.kind == "schedule-trouble"]
+
+    for moment in ("12:00", "12:01", "12:05"):  # the fire of 12:02 is the first one that is held back
+        office.go_to(moment)
+    assert alerts() == []
+    office.go_to("12:05:02")
+    assert alerts() == [False]
+    office.go_to("12:08")
+    office.finish()
+    assert alerts() == [False], "it is still behind"
+    for _ in range(6):
+        office.finish()
+    assert alerts() == [False, True]
