@@ -35,6 +35,7 @@ from warrener.workflows.data.links import own_loops
 from warrener.workflows.data.reading import packed_data
 from warrener.workflows.fields import workflow as fields
 from warrener.workflows.fields.date_formats import constant_date_formats
+from warrener.workflows.fields.inheritance import inner_definition
 from warrener.workflows.fields.params import Param, fill_params
 from warrener.workflows.fields.policy import Policy
 from warrener.workflows.fields.task_fields import WrittenTask, family_of
@@ -55,9 +56,10 @@ from warrener.workflows.planning import (
     try_fixed_courses,
 )
 from warrener.workflows.recent import Recent
-from warrener.workflows.run_limits import concurrency_key, with_limits
+from warrener.workflows.run_limits import concurrency_key, resolve_limit, with_limits
 from warrener.workflows.secrets import secrets_set_by_data, separate_secrets
 from warrener.workflows.templates.filters import Effort, TemplateProblem, check_cpu_limit
+from warrener.workflows.templates.grammar import OPEN
 from warrener.workflows.templates.templates import (
     RUN_FIELDS,
     References,
@@ -113,6 +115,8 @@ class Definition:
     concurrency: fields.Concurrency | None
     uses_cache: bool
     """Whether one of its tasks has `cache`, including the tasks of the workflows that it runs."""
+    unbounded_groups: frozenset[str]
+    """The groups without a `max` that its tasks name, including the tasks of the workflows that it runs."""
     _tasks: tuple[ParsedTask, ...] = field(repr=False)
 
     @classmethod
@@ -200,7 +204,8 @@ class Definition:
         return cls(
             workflow.name, workflow.version, _digest(definition, children), definition, workflow.params, closing,
             workflow.on_failure, workflow.groups, children, whole, _limits(tasks, children),
-            _classes(tasks, children), workflow.concurrency, _uses_cache(workflow.tasks, children), tasks,
+            _classes(tasks, children), workflow.concurrency, _uses_cache(workflow.tasks, children),
+            _unbounded_groups(tasks, children), tasks,
         )  # fmt: skip
 
     @property
@@ -227,6 +232,32 @@ class Definition:
         if any(use.name.endswith("*") for use in self.limits):
             tasks = with_limits(tasks, known, work)
         return Plan(self.name, self.version, self.digest, filled, tasks, size, run, self.classes)
+
+    def inner(self, task: str, workflow: str, params: Mapping[str, Json], run: RunFacts, work: Effort) -> Definition:
+        """Return the definition for the inner run of a task, including what that run inherits.
+
+        Args:
+            task: The name of the calling task, or of its map.
+            workflow: The name of the sub-workflow.
+            params: The parameters of the enclosing run.
+            run: The facts of the enclosing run.
+            work: Counts the cost of templates.
+
+        Raises:
+            InvalidWorkflow: There is no such sub-workflow, or it is not valid with the inherited settings.
+        """
+        if workflow not in self.children:
+            raise InvalidWorkflow([f"its run was changed, and has no workflow {workflow} any more"])
+
+        def resolve(use: Use) -> Use:
+            if OPEN not in use.name:
+                return use
+            known = {"params": fill_params(self.params, params), "run": self._run_fields(run)}
+            return resolve_limit(use, known, work, ("tasks", task, "limits"))
+
+        written = self.definition["tasks"].get(task, {})
+        inner = inner_definition(self.definition, written, self.children[workflow].definition, resolve)
+        return Definition.accepted(compact(inner))
 
     def key_of(self, params: Mapping[str, Json], run: RunFacts, work: Effort) -> str:
         """Return the key of `concurrency` for a run, which has no id yet; raises InvalidWorkflow."""
@@ -284,6 +315,11 @@ def _uses_cache(tasks: Sequence[WrittenTask], children: Mapping[str, Definition]
         children[task.section["name"]].uses_cache if task.kind is Kind.WORKFLOW else "cache" in task.data
         for task in tasks
     )
+
+
+def _unbounded_groups(tasks: Sequence[ParsedTask], children: Mapping[str, Definition]) -> frozenset[str]:
+    own = frozenset(filter(None, (task.plan.policy.group for task in tasks)))
+    return own.union(*(child.unbounded_groups for child in children.values()))
 
 
 def _classes(tasks: Sequence[ParsedTask], children: Mapping[str, Definition]) -> frozenset[str]:
@@ -349,7 +385,9 @@ def _whole(tasks: Sequence[ParsedTask], children: Mapping[str, Definition]) -> i
     return whole
 
 
-def _wrong_child(task: WrittenTask, children: Mapping[str, Definition], inner: Container[str]) -> Iterator[Problem]:
+def _wrong_child(
+    task: WrittenTask, children: Mapping[str, Definition], inner: Container[str], groups: Mapping[str, int]
+) -> Iterator[Problem]:
     """Yield the problems of a task that runs a workflow; `inner` also names those that did not pass their checks."""
     name = task.section["name"]
     if name in inner and name not in children:
@@ -359,6 +397,10 @@ def _wrong_child(task: WrittenTask, children: Mapping[str, Definition], inner: C
         yield Problem((*task.place, "workflow"), says, str(name), children)
     else:
         yield from wrong_params(task.section["params"], children[name].params, (*task.place, "params"))
+        for group in sorted(children[name].unbounded_groups & groups.keys())[:1]:
+            says = f"a task of {printable(name)} names the group '{printable(group)}', whose max holds in this run only"
+            advice = "give that workflow its own entry in groups:, or share a limit between the two"
+            yield Problem((*task.place, "workflow"), f"{says}; {advice}")
 
 
 def _parse_tasks(
@@ -375,7 +417,7 @@ def _parse_tasks(
         if task.kind is Kind.JOB:
             problems.extend(separate_secrets(task.section, workflow.params, task.path))
         elif task.kind is Kind.WORKFLOW:
-            problems.extend(_wrong_child(task, children, inner))
+            problems.extend(_wrong_child(task, children, inner, workflow.groups))
             if (child := children.get(task.section["name"])) is not None:
                 task.section["digest"] = child.digest
                 given, path = task.section["params"], (*task.place, "params")

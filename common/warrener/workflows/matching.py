@@ -81,10 +81,16 @@ def belonging(task_class: str, owner: str, project: str) -> frozenset[str]:
     return frozenset((f"class={task_class}", f"owner={owner}", f"project={project}"))
 
 
+def workflows_of(row: TaskRow) -> tuple[str, ...]:
+    """Return the name of a task's workflow, and the names of the workflows that enclose it."""
+    return row.workflow, *policy_of(row.policy).outer_workflows
+
+
 def names_of_task(row: TaskRow) -> list[tuple[str, str]]:
     """Return the names by which a task can be paused."""
     return [
-        ("workflow", row.workflow), ("class", policy_of(row.policy).task_class), ("kind", row.kind),
+        *(("workflow", name) for name in workflows_of(row)),
+        ("class", policy_of(row.policy).task_class), ("kind", row.kind),
         ("owner", row.owner), ("project", row.project), *(("limit", use.name) for use in uses_of(row.limits)),
     ]  # fmt: skip
 

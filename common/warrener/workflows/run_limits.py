@@ -27,13 +27,14 @@ def with_limits(tasks: Sequence[TaskPlan], known: Mapping[str, Json], work: Effo
     """Fill in the names of limits; raises InvalidWorkflow."""
     firsts = {(task.lane, task.open_limits): task.name for task in reversed(tasks)}
     lines = {
-        (line, uses): with_uses(line, [_named(use, known, work, ("tasks", name, "limits")) for use in uses])
+        (line, uses): with_uses(line, [resolve_limit(use, known, work, ("tasks", name, "limits")) for use in uses])
         for (line, uses), name in firsts.items()
     }
     return tuple(replace(task, lane=lines[task.lane, task.open_limits]) for task in tasks)
 
 
-def _named(use: Use, known: Mapping[str, Json], work: Effort, path: Path) -> Use:
+def resolve_limit(use: Use, known: Mapping[str, Json], work: Effort, path: Path) -> Use:
+    """Fill in the templates in the name of one limit; raises InvalidWorkflow."""
     name = _rendered(use.name, known, work, path)
     if not NAME.fullmatch(name) or name.startswith(QUOTA):
         says = f"{show(name)} is no name of a limit: up to 64 letters and digits, with . _ : - between them"

@@ -1,4 +1,8 @@
-"""Throttles: how many tasks of a run may go on at once, in all and by group."""
+"""Throttles: how many tasks of a run may go on at once, in all and by group.
+
+An inner run shares the `max_parallel` of its parent run. The task that started it holds one slot there, and the inner
+run uses that slot for its first task, so it can always make progress. Each further task borrows a free slot.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +11,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from warrener.ids import RunId
 from warrener.kinds import Kind
 from warrener.states import IN_FLIGHT, State
 from warrener.store.tasks import TaskRow
@@ -34,6 +39,13 @@ class Throttle:
 
     bounds: Mapping[str, int]
     going: Counter[str] = field(default_factory=Counter)
+    """How many slots of each group are in use, including those that inner runs have borrowed."""
+    parent: RunId | None = None
+    """The run whose `max_parallel` this run shares."""
+    lent: dict[RunId, int] = field(default_factory=dict)
+    """How many slots each inner run has borrowed."""
+    borrowers: dict[RunId, None] = field(default_factory=dict)
+    """The inner runs that may be waiting for a slot, in the order in which they asked."""
 
     @classmethod
     def of(cls, bounds: Mapping[str, int], rows: Iterable[TaskRow]) -> Throttle:
@@ -47,6 +59,15 @@ class Throttle:
     def count(self, row: TaskRow, number: int) -> None:
         for group in _groups(row):
             self.going[group] += number
+
+    def lend(self, run: RunId, inner: Throttle) -> int:
+        """Record how many slots an inner run has borrowed by now; return the change."""
+        borrowed = max(0, inner.going[""] - 1)
+        change = borrowed - self.lent.pop(run, 0)
+        if borrowed:
+            self.lent[run] = borrowed
+        self.going[""] += change
+        return change
 
     def room(self, row: TaskRow) -> float:
         """Return how many more tasks like this one may go on."""

@@ -91,6 +91,8 @@ class Policy(BaseModel):
     """Whether its output has further tasks for its run."""
     decides: bool = False
     """Whether its end is that of the run."""
+    outer_workflows: tuple[str, ...] = ()
+    """The workflows that enclose its run. A pause of one of them holds this task too."""
     group: str | None = None
     """The group of the task if it has no bound: tasks are counted and listed by it."""
     groups: tuple[str, ...] = ()

@@ -12,6 +12,7 @@ from warrener import lanes
 from warrener.kinds import SITE_BOUND, Kind
 from warrener.rules.joins import EACH, Join
 from warrener.rules.limits import written
+from warrener.rules.retries import Retry
 from warrener.values.json_text import Json
 from warrener.values.problems import ENOUGH, Path, Problem, meant, printable, show
 from warrener.workflows.data.frameworks import FRAMEWORK, as_call
@@ -19,6 +20,7 @@ from warrener.workflows.data.reading import read_data, with_data
 from warrener.workflows.fields.chains import First, behind
 from warrener.workflows.fields.checks import NameRule, check_fields, check_name, without_not_built
 from warrener.workflows.fields.for_each import ForEachFields, read_for_each
+from warrener.workflows.fields.inheritance import Inherited, retries_whole_run, unsupported_fields, with_defaults
 from warrener.workflows.fields.needs import Needed, read_needs
 from warrener.workflows.fields.params import read_params
 from warrener.workflows.fields.policy import Policy
@@ -57,6 +59,7 @@ class TaskReader:
     """The tasks that begin once all others have ended."""
     groups: Mapping[str, int] = field(default_factory=dict)
     """The groups of the workflow; "" has every task."""
+    inherited: Inherited = field(default_factory=Inherited)
     _right: dict[str, WrittenTask] = field(default_factory=dict)
     """Tasks that passed their checks, by their text without needs: large workflows repeat themselves."""
     _fields: dict[str, TaskFields] = field(default_factory=dict)
@@ -156,8 +159,9 @@ class TaskReader:
         sections.check_growth(task, section, fields.get("retry"), path)
         if kind is Kind.JOB and "resources" in section:
             section, task = sections.with_time(section, task, path, says_timeout="timeout" in fields)
-        if kind is Kind.WORKFLOW and "timeout" not in fields:
-            task = task.model_copy(update={"timeout": None})  # the default is meant for one task, not for a whole run
+        if kind is Kind.WORKFLOW:
+            task = self._for_inner_run(task, fields, path)
+        task = self.inherited.apply_to(task)
         lane = lanes.line_of(
             _lane(kind, section), written(use for use in task.limits if OPEN not in use.name), task.site
         )
@@ -167,7 +171,9 @@ class TaskReader:
             self.problems.append(Problem((*path, "group"), says, task.group, self.groups))
         groups = tuple(group for group in ("", task.group) if group in self.groups)
         more = {"groups": groups, "group": None if task.group in groups else task.group, "dispatched": bool(data)}
-        policy = _policy(task, section, closes=closes).model_copy(update=more)
+        policy = _policy(task, section, closes=closes).model_copy(
+            update=more | {"outer_workflows": self.inherited.workflows}
+        )
         when = None if task.when is True else str(task.when).lower() if task.when is False else task.when
         each = None if task.for_each is None else read_for_each(task.for_each, (*path, "for_each"), self.problems)
         self.problems.extend(Problem((*path, field), says) for field, says in _clashes(task, kind, closes=closes))
@@ -177,6 +183,13 @@ class TaskReader:
             said=frozenset(task.model_fields_set & {"priority", "retry"}), data=data,
             open_limits=tuple(use for use in task.limits if OPEN in use.name),
         )  # fmt: skip
+
+    def _for_inner_run(self, task: TaskFields, fields: Mapping[str, Json], path: Path) -> TaskFields:
+        """Check the fields of a task with `workflow`, and drop the defaults that its inner tasks get instead."""
+        self.problems.extend(Problem((*path, name), says) for name, says in unsupported_fields(task, fields))
+        if "timeout" not in fields:
+            task = task.model_copy(update={"timeout": None})
+        return task if retries_whole_run(self.defaults, fields) else task.model_copy(update={"retry": Retry()})
 
     def _is_misspelt(self, group: str) -> bool:
         """Tell whether a group resembles one of the workflow. Of very many, only the first ones are compared."""
@@ -188,7 +201,9 @@ class TaskReader:
         """Check the fields of a task besides its section; only once for tasks with the same text."""
         said = {name: value for name, value in fields.items() if name != "needs" and name not in _KINDS}
         text = repr(said)
-        known = self._fields.get(text) or check_fields(TaskFields, _merged(self.defaults, said), path, self.problems)
+        known = self._fields.get(text) or check_fields(
+            TaskFields, with_defaults(self.defaults, said), path, self.problems
+        )
         if known is not None:
             self._fields[text] = known
         return known
@@ -256,21 +271,6 @@ def _says(raw: Json) -> str:
     """Return the text of a task without its needs."""
     needs = isinstance(raw, dict) and "needs" in raw
     return repr({name: value for name, value in raw.items() if name != "needs"} if needs else raw)
-
-
-def _merged(defaults: Mapping[str, Json], fields: Mapping[str, Json]) -> dict[str, Json]:
-    """Fill in the defaults; of `retry`, field by field."""
-    merged = {**defaults, **fields}
-    general, own = (_retry_fields(part.get("retry")) for part in (defaults, fields))
-    if general is not None and own is not None:
-        merged["retry"] = {**general, **own}
-    return merged
-
-
-def _retry_fields(retry: Json) -> dict[str, Json] | None:
-    if isinstance(retry, int) and not isinstance(retry, bool):
-        return {"count": retry}
-    return retry if isinstance(retry, dict) else None
 
 
 def _lane(kind: Kind, section: Mapping[str, Json]) -> lanes.Lane:

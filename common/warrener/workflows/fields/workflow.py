@@ -20,6 +20,7 @@ from warrener.workflows.data.awaits import TopicName
 from warrener.workflows.data.consumers import DatasetFields
 from warrener.workflows.data.reading import read_awaits
 from warrener.workflows.fields.checks import NameRule, check_fields, check_name, without_not_built
+from warrener.workflows.fields.inheritance import INHERITED, Inherited
 from warrener.workflows.fields.params import Param, read_params
 from warrener.workflows.fields.sites import with_sites
 from warrener.workflows.fields.task_fields import ClassName, SiteName, WrittenTask, check_early
@@ -127,7 +128,9 @@ class WrittenWorkflow:
 
 def read(definition: Mapping[str, Json], problems: list[Problem]) -> WrittenWorkflow | None:
     """Read a definition (JSON); None if its faults hide its tasks."""
-    header = _header(without_not_built(definition, "workflow", (), problems), problems)
+    written = without_not_built(definition, "workflow", (), problems)
+    inherited = check_fields(Inherited, written.pop(INHERITED, {}), (INHERITED,), problems) or Inherited()
+    header = _header(written, problems)
     if header is None:
         return None
     if not header.tasks:
@@ -143,9 +146,9 @@ def read(definition: Mapping[str, Json], problems: list[Problem]) -> WrittenWork
     if header.max_parallel is not None:
         groups[""] = header.max_parallel
     defaults = read_defaults(({"class": header.task_class} if header.task_class else {}) | header.defaults, problems)
-    reader = TaskReader(defaults, header.tasks, problems, frozenset(header.closing), groups)
+    reader = TaskReader(defaults, header.tasks, problems, frozenset(header.closing), groups, inherited)
     tasks = with_sites(tuple(reader.read(name) for name in header.tasks), header.site, header.tasks, problems)
-    tasks = _under(header, tasks, problems)
+    tasks = _under(header, tasks, inherited.zone, problems)
     if sum(task.policy.adds for task in tasks) > MAX_ADDING:
         says = f"more than {MAX_ADDING} tasks add others, and each time the whole workflow is read again"
         problems.append(Problem(("tasks",), f"{says}; let one task add them all"))
@@ -158,14 +161,17 @@ def read(definition: Mapping[str, Json], problems: list[Problem]) -> WrittenWork
     )
 
 
-def _under(header: WorkflowTop, tasks: tuple[WrittenTask, ...], problems: list[Problem]) -> tuple[WrittenTask, ...]:
+def _under(
+    header: WorkflowTop, tasks: tuple[WrittenTask, ...], outer_zone: str | None, problems: list[Problem]
+) -> tuple[WrittenTask, ...]:
     """Give tasks the conditions, the code and the zone of their workflow."""
     if awaits := read_awaits(header.awaits, (), problems):
         tasks = tuple(_awaiting(task, awaits) for task in tasks)
     if header.code is not None:
         for job in (task for task in tasks if task.kind is Kind.JOB):
             job.section["code"] = header.code.digest
-    if isinstance(header.schedule, dict) and isinstance(zone := header.schedule.get("zone"), str):
+    zone = header.schedule.get("zone") if isinstance(header.schedule, dict) else outer_zone
+    if isinstance(zone, str):
         tasks = tuple(_in_zone(task, zone) for task in tasks)
     return tasks
 

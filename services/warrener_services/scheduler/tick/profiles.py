@@ -15,6 +15,7 @@ from warrener.rules.placing.amounts import Amounts, need_of
 from warrener.rules.profiles import Profile, profile_text
 from warrener.store.tasks import TaskRow
 from warrener.workflows.fields.policy import policy_of
+from warrener.workflows.matching import workflows_of
 from warrener_services.scheduler.book.book import Book
 
 
@@ -39,7 +40,7 @@ def profile_of(book: Book, row: TaskRow, section: str | None = None) -> Profile:
         book.sites.get(row.run, "") if row.lane in BOUND or profile.marks else "",
         profile.run and row.run,
         owner if "owner" in book.told_apart or ("owner", owner) in pauses else "",
-        row.workflow if ("workflow", row.workflow) in pauses else "",
+        next((name for name in workflows_of(row) if ("workflow", name) in pauses), "") if pauses else "",
         row.project if "project" in book.told_apart or ("project", row.project) in pauses else "",
         marks, profile.has_deadline,
     )  # fmt: skip

@@ -110,6 +110,10 @@ class TickRuns:
         begins_at = ready_at
         if policy.grace_from != "ready":
             run = self.named({row.run})[row.run]
+            while policy.grace_from == "logical" and run.parent is not None:
+                if (outer := self.named({run.parent}).get(run.parent)) is None:
+                    break
+                run = outer  # an inner run has the logical time of its outermost run
             begins_at = run.counts_from or run.accepted_at
             begins_at = max(begins_at, run.accepted_at) if policy.grace_from == "run" else begins_at
         return begins_at + timedelta(seconds=policy.grace_s)

@@ -163,6 +163,7 @@ class Tick:
             throttle.count(row, change)
             if change < 0:
                 self.freed.add(row.run)
+            self._update_outer_throttles(row.run, throttle)
         if after in FINAL:
             row.due_at, row.finished_at = None, self.now
             if row.has_failed and is_said(row.policy, "allow_failure"):
@@ -223,7 +224,32 @@ class Tick:
 
     def room_for(self, row: TaskRow) -> float:
         """Return how many more tasks like this one may go on in their run."""
-        return self.throttle_of(row.run).room(row) if is_said(row.policy, "groups") else math.inf
+        if not is_said(row.policy, "groups"):
+            return math.inf
+        return min(self.throttle_of(row.run).room(row), self.shared_room(row.run))
+
+    def shared_room(self, run: RunId) -> float:
+        """Return how many more tasks a run may start under its own `max_parallel` and that of its enclosing runs.
+
+        If an enclosing run is full, it remembers this run, so that it can offer it the next free slot.
+        """
+        throttle = self.throttle_of(run)
+        room = throttle.bounds.get("", math.inf) - throttle.going[""]
+        if throttle.parent is None:
+            return room
+        available = (throttle.going[""] == 0) + max(0, self.shared_room(throttle.parent))
+        if available < 1 <= room:
+            self.throttle_of(throttle.parent).borrowers[run] = None
+        return min(room, available)
+
+    def _update_outer_throttles(self, run: RunId, throttle: Throttle) -> None:
+        while throttle.parent is not None:
+            outer = self.throttle_of(throttle.parent)
+            if outer.lend(run, throttle) < 0:
+                self.freed.add(throttle.parent)
+            else:
+                outer.borrowers[run] = None  # a map there may have more items than it found slots
+            run, throttle = throttle.parent, outer
 
     def throttle_of(self, run: RunId) -> Throttle:
         """Return the throttle of a run; when it is first asked for, the tasks that go on are counted."""
@@ -232,7 +258,22 @@ class Tick:
             row = self.runs.get(run)
             bounds = {} if row is None or row.groups is None else json.loads(row.groups)
             throttle = self.book.throttles[run] = Throttle.of(bounds, self.tasks_of(run))
+            if row is not None and "" in bounds:
+                self._link_throttle(row, throttle)
         return throttle
+
+    def _link_throttle(self, run: RunRow, throttle: Throttle) -> None:
+        """Connect a throttle that was just counted with those of its parent run and its inner runs."""
+        parent = None if run.parent is None else self.runs.named({run.parent}).get(run.parent)
+        if parent is not None and parent.finished_at is None and "" in json.loads(parent.groups or "{}"):
+            throttle.parent = parent.id
+        new = [one.id for one in self.runs.new.values() if one.parent == run.id]
+        stored = () if run.id in self.runs.new else self.tx.runs.children_of(run.id)
+        for name, inner in sorted(self.runs.named({*stored, *new}).items()):
+            if inner.finished_at is None and inner.groups is not None:
+                self.throttle_of(name).parent = run.id if "" in json.loads(inner.groups) else None
+                throttle.lend(name, self.throttle_of(name))
+                throttle.borrowers[name] = None
 
     def retry(
         self, row: TaskRow, delay: timedelta, cause: Cause, message: str, exit_code: int | None,

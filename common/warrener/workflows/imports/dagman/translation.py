@@ -50,6 +50,9 @@ class Translation:
         """Return the name of a sub-DAG among `workflows`; each DAG is translated once."""
         if id(dag) not in self._names:
             definition = _Tasks(self, put_together(dag, self.verdicts)).definition()
+            for task in definition["tasks"].values():
+                if task.get("group") not in definition.get("groups", {}):
+                    task.pop("group", None)  # its categories are its own, even if the outer DAG bounds the same name
             self._names[id(dag)] = self.add(PurePosixPath(dag.file).stem, definition)
         return self._names[id(dag)]
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from datetime import timedelta
-from typing import Any
 
 from warrener.errors import Cause, InvalidWorkflow, TaskFailed
 from warrener.ids import TaskRef, new_run_id
@@ -21,7 +20,7 @@ from warrener.values.json_text import compact
 from warrener.workflows.definition import MOST_WITHIN, Definition
 from warrener.workflows.fields.policy import is_said, policy_of
 from warrener.workflows.mending.revision import has_grown_from
-from warrener.workflows.submission import Planner, make_run
+from warrener.workflows.submission import Planner, facts_of, make_run
 from warrener_services.scheduler.acts.dispatch.products import succeed
 from warrener_services.scheduler.acts.large_runs import is_large
 from warrener_services.scheduler.acts.placing.bodies import next_body, policy_for
@@ -49,32 +48,37 @@ def begin_child(tick: Tick, row: TaskRow) -> None:
     before = None if loaded is None else tick.runs.fresh(loaded)
     resumes = policy_of(row.policy).retry.child != "fresh"
     if before is None:
-        child = _new_child(tick, row)
+        _start_new(tick, row)
     elif row.can_resume and before.state in _GOING_ON:
-        child = before  # an operator has already retried it
+        _defer(tick, row, before)  # an operator has already retried it
     elif _going_child(tick, row) is not None and not (row.can_resume and before.state in FINAL):
         # An operator has restarted the previous run. It has to end first, or its cleanup could hit the new run.
         _cancel(tick, before, _AGAIN)
         tick.note(row)
         row.due_at = tick.now + _CHECK_AGAIN
-        return
     elif not row.can_resume:
-        child = _new_child(tick, row, before)
+        _start_new(tick, row, before)
     elif before.state in _BEGIN_AGAIN and resumes and _does_the_same(tick, row, before):
         _request(tick, before, "retry", _AGAIN)
         if _priority(tick, row) not in (None, before.priority):
             pass_urgency_down(tick, row)
-        child = before
+        _defer(tick, row, before)
     elif before.state == RunState.SUCCEEDED and (row.tries or _does_the_same(tick, row, before)):
         # An operator has repaired it. It may be one iteration of a loop, so it ends the task in the usual way.
-        tick.move(row, Move.DEFER, cause=None, message=_works(before), due_at=None, **_next_attempt(tick, row))
+        _defer(tick, row, before)
         end_parent(tick, before)
-        return
     else:
-        child = _new_child(tick, row, before)
+        _start_new(tick, row, before)
+
+
+def _defer(tick: Tick, row: TaskRow, child: RunRow) -> None:
+    """Start an attempt of a task that consists of waiting for an inner run."""
     timeout_s = policy_of(policy_for(tick, row)).timeout_s
     due_at = None if timeout_s is None else tick.now + timedelta(seconds=timeout_s)
-    tick.move(row, Move.DEFER, cause=None, message=_works(child), due_at=due_at, **_next_attempt(tick, row))
+    tick.move(
+        row, Move.DEFER, cause=None, message=_works(child), due_at=due_at, attempt=row.attempt + 1,
+        ordered_at=tick.now, started_at=tick.now,
+    )  # fmt: skip
 
 
 def _priority(tick: Tick, row: TaskRow) -> int | None:
@@ -104,28 +108,40 @@ def time_out_child(tick: Tick, row: TaskRow) -> None:
         row.cause = Cause.TIMEOUT
 
 
-def _next_attempt(tick: Tick, row: TaskRow) -> dict[str, Any]:
-    return {"attempt": row.attempt + 1, "ordered_at": tick.now, "started_at": tick.now}
-
-
 def _does_the_same(tick: Tick, row: TaskRow, before: RunRow) -> bool:
     """Tell whether an earlier run did what the task says now, or what a person has made of that since.
 
     Raises TaskFailed(TEMPLATE).
     """
     body = json.loads(next_body(tick, row))
-    if json.loads(before.params) == body.get("params", {}) and _began_as(tick, before, body.get("digest")):
+    has_same_params = json.loads(before.params) == body.get("params", {})
+    if has_same_params and _began_as(tick, before, _definition_for(tick, row, body["name"])):
         return True
     done = tick.tx.intents.interventions(before.id)
     return any(one.problem is None and '"digest"' in (one.detail or "") for one in done)
 
 
-def _began_as(tick: Tick, run: RunRow, digest: str | None) -> bool:
-    """Tell whether a run has a definition, but for the tasks that its own have added."""
-    if digest is None or digest == run.digest:
+def _began_as(tick: Tick, run: RunRow, definition: Definition) -> bool:
+    """Return whether a run has a definition, apart from the tasks that its own tasks have added."""
+    if definition.digest == run.digest:
         return True
-    first, now = map(tick.runs.definition, (digest, run.digest))
-    return first is not None and now is not None and has_grown_from(json.loads(now), json.loads(first))
+    now = tick.runs.definition(run.digest)
+    return now is not None and has_grown_from(json.loads(now), definition.definition)
+
+
+def _definition_for(tick: Tick, row: TaskRow, workflow: str) -> Definition:
+    """Return the definition for the inner run of a task. Raises TaskFailed(TEMPLATE)."""
+    parent = tick.runs.get(row.run)
+    text = None if parent is None else tick.runs.definition(parent.digest)
+    if parent is None or text is None:
+        raise TaskFailed(Cause.TEMPLATE, f"task '{row.name}': the definition of its run is gone")
+    task = row.name.partition("[")[0]
+    try:
+        return Definition.accepted(text).inner(
+            task, workflow, json.loads(parent.params), facts_of(parent), tick.effort()
+        )
+    except InvalidWorkflow as error:
+        raise TaskFailed(Cause.TEMPLATE, f"task '{row.name}': {error}") from error
 
 
 def _works(child: RunRow) -> str:
@@ -133,18 +149,9 @@ def _works(child: RunRow) -> str:
     return f"run {child.id}"
 
 
-def _new_child(tick: Tick, row: TaskRow, before: RunRow | None = None) -> RunRow:
-    body, parent = json.loads(next_body(tick, row)), tick.runs.get(row.run)
-    text = None if parent is None else tick.runs.definition(parent.digest)
-    if parent is None or text is None:
-        raise TaskFailed(Cause.TEMPLATE, f"task '{row.name}': the definition of its run is gone")
-    try:
-        definition = Definition.accepted(text).children.get(body["name"])
-    except InvalidWorkflow as error:  # the CPU limit has interrupted the parser
-        raise TaskFailed(Cause.TEMPLATE, f"task '{row.name}': {error}") from error
-    if definition is None:
-        says = f"its run was changed, and has no workflow {body['name']} any more"
-        raise TaskFailed(Cause.TEMPLATE, f"task '{row.name}': {says}")
+def _start_new(tick: Tick, row: TaskRow, before: RunRow | None = None) -> None:
+    body = json.loads(next_body(tick, row))
+    definition, parent = _definition_for(tick, row, body["name"]), tick.runs[row.run]
     request = RunRequest(key="child", params=body.get("params", {}), priority=_priority(tick, row))
     child = make_run(
         parent.owner, definition, request, now=tick.now, shards=tick.terms.shards, rng=tick.terms.rng,
@@ -172,11 +179,11 @@ def _new_child(tick: Tick, row: TaskRow, before: RunRow | None = None) -> RunRow
     tick.runs.add(child)
     if policy_of(row.policy).own is not None:
         tick.changes.wanted.append(Wish(child.id, "lend", tick.now))
+    _defer(tick, row, child)  # first, because the inner tasks share the slot that this task takes
     if is_large(plan):
         tick.runs.grow(child)
     else:
         expand(tick, child, plan)
-    return child
 
 
 def _beside(tick: Tick, row: TaskRow) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+from warrener.ids import RunId
 from warrener.kinds import Kind
 from warrener.runs import FINAL, RunState
 from warrener.states import Move, State
@@ -22,19 +23,30 @@ _AT_ONCE = 2_000
 def release_held(tick: Tick, begin: Callable[[Tick, TaskRow], None]) -> None:
     """Let held tasks of throttled runs go on, as far as there is room now; `begin` those with runs of their own."""
     while tick.freed:
-        run = tick.freed.pop()
-        throttle = tick.book.throttles.get(run)
-        tick.book.maps.look_at_all(run)
-        full = [] if throttle is None else throttle.full
-        if throttle is None or "" in full or run in tick.book.paused:
+        freed, tick.freed = sorted(tick.freed, reverse=True), set()  # inner runs before the runs that started them
+        for run in freed:
+            _release(tick, run, begin)
+
+
+def _release(tick: Tick, run: RunId, begin: Callable[[Tick, TaskRow], None]) -> None:
+    throttle = tick.book.throttles.get(run)
+    tick.book.maps.look_at_all(run)
+    if throttle is None or tick.shared_room(run) < 1:
+        return
+    for inner in [*throttle.borrowers]:
+        if tick.shared_room(run) < 1:
+            return
+        del throttle.borrowers[inner]
+        _release(tick, inner, begin)
+    if run in tick.book.paused:
+        return
+    for row in map(tick.row, (*tick.tx.tasks.held_of_run(run, _AT_ONCE, throttle.full), *tick.held[run])):
+        if not _is_held(row) or fail_damaged(tick, row) or tick.room_for(row) < 1:
             continue
-        for row in map(tick.row, (*tick.tx.tasks.held_of_run(run, _AT_ONCE, full), *tick.held[run])):
-            if not _is_held(row) or fail_damaged(tick, row) or throttle.room(row) < 1:
-                continue
-            if row.kind == Kind.WORKFLOW:
-                begin(tick, row)
-            else:
-                go_on(tick, row)
+        if row.kind == Kind.WORKFLOW:
+            begin(tick, row)
+        else:
+            go_on(tick, row)
 
 
 def _is_held(row: TaskRow) -> bool:
