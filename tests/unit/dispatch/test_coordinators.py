@@ -247,7 +247,7 @@ def test_the_lengths_of_months_and_days_follow_the_zone(
     tmp_path: Path, call: str, zone: str, time: str, expected: str
 ) -> None:
     template = imported(tmp_path, value=f"${{coord:{call}}}", zone=zone).definition["tasks"]["action"]["params"]["got"]
-    assert compile_expression(template[2:-2]).render({"run": {"logical_time": time}}, Budget()) == expected
+    assert compile_expression(template[2:-2]).render({"run": {"logical_time": time}}, Budget(Effort())) == expected
 
 
 @pytest.mark.parametrize(

@@ -11,6 +11,8 @@ from warrener.files.folder import Folder
 from warrener.workflows.definition import Definition
 from warrener.workflows.imports.oozie.coordinators.bundles import import_application
 from warrener.workflows.imports.verdicts import Imported
+from warrener.workflows.templates.filters import Budget, Effort
+from warrener.workflows.templates.templates import compile_expression
 
 PROPAGATE = "<propagate-configuration/>"
 ECHO = "<shell><exec>echo</exec><argument>${word}</argument></shell>"
@@ -114,6 +116,38 @@ def test_a_propagated_property_wins_over_the_default_of_the_sub_workflow(tmp_pat
     definition = imported(tmp_path, files, word="given").definition
     assert definition["tasks"]["a0"]["params"]["word"] == "{{ params.word }}"
     assert definition["params"]["word"]["default"] == "given"
+
+
+@pytest.mark.parametrize(
+    ("passes", "expected"),
+    [
+        ("", None),
+        (PROPAGATE, "{{ params.day }}.txt"),
+        (properties("configuration", day="${wf:id()}"), "{{ run.id }}.txt"),
+    ],
+)
+def test_a_default_uses_the_properties_that_the_caller_passes(
+    tmp_path: Path, passes: str, expected: str | None
+) -> None:
+    files = {
+        "main/workflow.xml": workflow("main", calling("/apps/mail", passes), day="monday"),
+        "mail/workflow.xml": workflow("mail", ECHO, word="${day}.txt", day="never"),
+    }
+    assert imported(tmp_path, files).definition["tasks"]["a0"]["params"].get("word") == expected
+
+
+@pytest.mark.parametrize("given", [{}, {"word": "${year}.txt"}])
+def test_a_property_can_refer_to_the_configuration_of_the_coordinator(tmp_path: Path, given: dict[str, str]) -> None:
+    year = "${coord:formatTime(coord:nominalTime(), 'yyyy')}"
+    coordinator = f"""<coordinator-app name="c" frequency="60" timezone="UTC" start="2027-01-01T00:00Z"
+    end="2028-01-01T00:00Z"><action><workflow><app-path>/apps/main</app-path>
+    {properties("configuration", year=year)}</workflow></action></coordinator-app>"""
+    files = {"c.xml": coordinator, "main/workflow.xml": workflow("main", ECHO, word="${year}.txt")}
+    found = imported(tmp_path, files, "c.xml", **given)
+    template = found.definition["tasks"]["action"]["params"]["word"]
+    known = {"run": {"logical_time": "2027-05-01T00:00Z"}}
+    assert compile_expression(template[2:-2]).render(known, Budget(Effort())) == "2027.txt"
+    assert [one.answer for one in found.verdicts if one.text.startswith("year=")] == ["yes"]
 
 
 @pytest.mark.parametrize("given", [{"p0": "${p0}"}, {f"p{n}": f"${{p{n + 1}}}" * 50 for n in range(8)}])

@@ -22,9 +22,9 @@ from warrener.workflows.imports.oozie.nodes import MAX_NODES, NodeReader, Sort
 from warrener.workflows.imports.oozie.parameters import (
     FOLDER,
     Parameters,
-    PathResolver,
     Property,
     PropertyLookup,
+    PropertyResolver,
     advice_for_path,
     properties_in,
     read_config,
@@ -109,7 +109,7 @@ class WorkflowImporter:
         self._open.append(file)
         check_namespace(root, self.verdicts)
         parameters = Parameters({**self._defaults(root, file), **given})
-        resolver = PathResolver(inherited, parameters)
+        resolver = PropertyResolver(inherited, parameters)
         flow = self._flow(root)
         tasks: dict[str, Json] = {}
         if not self.verdicts.found_problems:
@@ -197,7 +197,7 @@ class WorkflowImporter:
 
     # ── workflows within workflows ──────────────────────────────────────────────────────────────────────────
 
-    def _sub_workflow(self, asked: SubWorkflow, asking: str, resolver: PathResolver) -> dict[str, Json]:
+    def _sub_workflow(self, asked: SubWorkflow, asking: str, resolver: PropertyResolver) -> dict[str, Json]:
         """Return the section of a task that runs another workflow; raises NoProgram if there is none."""
         path = asked.body.first("app-path")
         settings = dict(properties_of(asked.body.first("configuration")))
@@ -209,14 +209,20 @@ class WorkflowImporter:
             return resolver.value(name) if inherits else None
 
         name, app = self.found(resolver.fill(path.text if path else ""), asking, asked.body.line, inherited)
+
+        def argument(name: str) -> str | None:
+            """Return the text that the caller passes; its own properties get their values only in a run."""
+            is_propagated = inherits and (name not in app.parameters.known or resolver.value(name) is not None)
+            return settings.get(name, f"${{wf:conf('{name}')}}" if is_propagated else None)
+
+        arguments = PropertyResolver(argument, app.parameters)
         params: dict[str, Json] = {FOLDER: f"{{{{ params.{FOLDER} }}}}"}
         for theirs, ours in app.parameters.names.items():
-            if theirs in settings:
-                params[ours] = as_template(settings[theirs], asked.names)
-            elif inherits and (theirs not in app.parameters.known or resolver.value(theirs) is not None):
-                params[ours] = f"{{{{ {asked.names.parameter(theirs)} }}}}"
-            elif theirs not in app.parameters.known:
+            text = arguments.value(theirs)
+            if text is None:
                 raise NoProgram(f"the workflow '{name}' needs the property '{printable(theirs)}', and nobody gives it")
+            if theirs in settings or text != app.parameters.value(theirs):
+                params[ours] = as_template(text, asked.names)
         return {"workflow": name, "params": params}
 
     def found(self, path: str, asking: str, line: Line, inherited: PropertyLookup) -> tuple[str, App]:

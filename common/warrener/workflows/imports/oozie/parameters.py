@@ -146,8 +146,8 @@ PropertyLookup = Callable[[str], str | None]
 
 
 @dataclass
-class PathResolver:
-    """Fills in properties during the import, for the paths of sub-workflows, which cannot wait for a run.
+class PropertyResolver:
+    """Fills in the properties of a workflow during the import, as one of its callers would set them.
 
     Attributes:
         inherited: The values from the caller (a parent workflow or a coordinator). They win over the workflow's own.

@@ -25,7 +25,13 @@ from warrener.workflows.imports.oozie.deadlines import deadline_of
 from warrener.workflows.imports.oozie.document import Element, read_document
 from warrener.workflows.imports.oozie.expressions import Untranslatable
 from warrener.workflows.imports.oozie.importing import SUSPENDED, WorkflowImporter, candidates
-from warrener.workflows.imports.oozie.parameters import Parameters, Property, advice_for_path, properties_in
+from warrener.workflows.imports.oozie.parameters import (
+    Parameters,
+    Property,
+    PropertyResolver,
+    advice_for_path,
+    properties_in,
+)
 from warrener.workflows.imports.oozie.reading import NoProgram
 from warrener.workflows.imports.oozie.translation import ENDS
 from warrener.workflows.imports.stand_ins import stand_in
@@ -131,15 +137,18 @@ class Coordinator:
         params = {}
         if SUSPENDED in {*settings, *scope.known}:
             scope.say(workflow, f"{SUSPENDED} is not passed on: leave it out, and write `approve: true`", Answer.NO)
-        for theirs, one in settings.items():
-            scope.verdicts.take(one.line, f"{theirs}={one.value}")
-            if theirs not in app.parameters.names and theirs not in app.consulted:
-                scope.verdicts.judge(one.line, Answer.LEFT_OUT, "no task asks for it")
         known = {**app.parameters.known, **scope.known, **settings}
+        resolver = PropertyResolver(inherited, app.parameters)
         for theirs, ours in app.parameters.names.items():
             one = known.get(theirs, Property(path.line, f"${{{theirs}}}"))
             with scope.at(Element(path.name, {}, one.line, path.text)):
-                params[ours] = f"{{{{ ({scope.expression(one.value, self._call)}) | string }}}}"
+                # Any property but the action's own may refer to those that the action or the workflow defines.
+                text = one.value if theirs in settings else resolver.fill(scope.filled(one.value))
+                params[ours] = f"{{{{ ({scope.expression(text, self._call)}) | string }}}}"
+        for theirs, one in settings.items():
+            scope.verdicts.take(one.line, f"{theirs}={one.value}")
+            if not any(theirs in used for used in (app.parameters.names, app.consulted, resolver.consulted)):
+                scope.verdicts.judge(one.line, Answer.LEFT_OUT, "no task asks for it")
         deadline = deadline_of(action, Parameters(scope.known), scope.verdicts, "the logical time")
         return {"workflow": name, "params": params, **deadline}
 
