@@ -12,7 +12,11 @@ from mill import Mill
 from rig import Hand, Rig, call, job, jobber
 from sampling import some
 from warrener.ids import RunId
+from warrener.messages.hints import Demand
 from warrener.rules.ordering import SIMULTANEOUS
+from warrener.workflows.scheduling_file.scheduling import read_scheduling
+from warrener_services.gateway.shown.outlook import Outlook
+from warrener_services.gateway.shown.roll import Roll
 from yard import Yard, nap, naps
 
 
@@ -38,9 +42,9 @@ def wait_under_load(yard: Yard, task: dict[str, Any], load: dict[str, Any], seco
     return run
 
 
-@pytest.mark.parametrize("weight", [1, 3])
-def test_a_short_task_is_not_starved_by_longer_ones_of_younger_runs(weight: int) -> None:
-    yard = two_workers()
+@pytest.mark.parametrize(("weight", "schedulers"), [(1, 1), (3, 1), (3, 2)])
+def test_a_short_task_is_not_starved_by_longer_ones_of_younger_runs(weight: int, schedulers: int) -> None:
+    yard = two_workers(schedulers=schedulers)
     assert yard.of(wait_under_load(yard, nap(1, weight=weight, expect="100ms"), {"expect": 2, "timeout": 20}, 15))
 
 
@@ -124,3 +128,17 @@ def test_why_counts_the_tasks_ahead_in_every_queue_of_its_workers() -> None:
     last = mill.submit({"a": job(weight=2)})
     assert "3 ready tasks are ahead of it, first urgent of run" in mill.why(last)
     assert "1 ready task is ahead of it: urgent of run" in mill.why(first, "heavy")
+
+
+def test_why_names_the_task_that_holds_a_reservation(rig: Rig) -> None:
+    hand, roll = jobber("a", slots=2), Roll()
+    rig.hire(hand)
+    rig.start(hand)
+    heavy = rig.submit({"heavy": job(weight=2)})
+    light = rig.submit({"light": job()})
+    rig.wait(seconds=1)
+    roll.hear(hand.beat(), rig.now)
+    roll.hear_demand([hint for hint in rig.hints if isinstance(hint, Demand)][-1], rig.now)
+    task, run, file = rig.task(light), rig.run(light), read_scheduling({})
+    says = rig.do(lambda tx: Outlook(tx, roll, roll.call(rig.now), file, rig.now).placement(task, run))
+    assert f"room on a is reserved for heavy of run {heavy}" in says
