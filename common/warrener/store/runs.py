@@ -10,6 +10,7 @@ from typing import Literal, NamedTuple, Protocol
 
 from warrener.ids import DEFAULT_PROJECT, RunId, RunKey, TaskRef
 from warrener.runs import FINAL, RunState
+from warrener.store.schedules import schedule_name
 
 
 @dataclass(slots=True)
@@ -61,6 +62,8 @@ class RunRow:
     """Whether an operator has cancelled the run since it last started. Cleared when the run ends."""
     origin_max: int | None = None
     """How many runs of its backfill or trigger may be active. For a schedule, the current `overlap` applies."""
+    origin_workflow: str | None = None
+    """Of an inner run that has inherited the origin of its outermost run: the workflow of that run."""
     waits_for: Literal["quota", "origin"] | None = None
     """The admission check that it has to pass next, if that comes before the check of its `concurrency` key."""
     queue_priority: int | None = None
@@ -79,6 +82,11 @@ class RunRow:
     def name(self) -> RunKey:
         """The key of the run."""
         return RunKey(self.owner, self.key, self.project)
+
+    @property
+    def origin_schedule(self) -> str:
+        """The deployed workflow that its `origin` belongs to."""
+        return schedule_name(self.project, self.origin_workflow or self.workflow)
 
     @property
     def works_for(self) -> TaskRef | None:

@@ -75,14 +75,15 @@ _DIALECT = postgresql.dialect()  # type: ignore[no-untyped-call]
 _RUN = tuple(field.name for field in fields(RunRow) if field.init)
 _TASK = tuple(column.name for column in tasks.c if column is not tasks.c.changed)
 _RULED = ("closing", "on_failure", "outcome", "blocked", "cancelled_by_operator")
-_SUBMITTED = ("task_class", "retry_class", "concurrency", "most_runs", "when_full", "notify")
+_SUBMITTED = ("task_class", "retry_class", "when_full", "notify")
+_BOUNDS = ("concurrency", "most_runs", "origin", "origin_max", "origin_workflow")
 _TIMED = ("counts_from", "not_before", "expires_at")
 _QUEUED = ("waits_for", "queue_priority", "previous_state", "previous_finished_at", "rerun_pending")
 _SCHEDULE = ("name", "cursor", "next_at", "due_at", "waiting", "filled_to", "is_troubled")
 _BACKFILL = ("id", "cursor", "started", "existing", "refused", "finished_at")
 _RUN_CHANGES = (
     "state", "tasks", "unfinished", "failed", "cancelled", "site", "finished_at", "paused_at", *_RULED, *_TIMED,
-    *_QUEUED,
+    *_QUEUED, *_BOUNDS,
 )  # fmt: skip
 _TASK_CHANGES = (
     "state", "unmet", "level", "ready_at", "due_at", "attempt", "tries", "worker", "boot", "ordered_at", "started_at",
@@ -209,14 +210,14 @@ _PARTS = (
     _rows("definitions", workflows, once=True),
     _Edit("new_runs", "insert", runs, _RUN, attrgetter(*_RUN),
           sparse=(("project",), ("paused_at",), _RULED, ("groups",), ("parent", "parent_n"), _SUBMITTED, _TIMED,
-                  ("origin", "origin_max"), _QUEUED)),
+                  _BOUNDS, _QUEUED)),
     _Edit("new_tasks", "insert", tasks, _TASK, _attributes(_TASK),
           sparse=(_HELD + _ENDED + _FAILED, ("project",), _BRANCHED, ("parent",))),
     _rows("needs", needs, tuple, sparse=(("condition",),)),
     _Edit("tasks", "update", tasks, ("run", "n", "state", "attempt", *_TASK_CHANGES, "lane", *_REWRITTEN), _change,
           guards=4, sparse=(("lane",), ("worker",), ("boot",), _ENDED, _FAILED, _BRANCHED, _REWRITTEN)),
     _Edit("runs", "update", runs, ("id", *_RUN_CHANGES, *_REVISED), _changed_run, guards=1,
-          sparse=(("paused_at",), _RULED, _TIMED, _QUEUED, _REVISED)),
+          sparse=(("paused_at",), _RULED, _TIMED, _QUEUED, _BOUNDS, _REVISED)),
     _Edit("cut", "delete", needs, ("run", "upstream", "n"), tuple),
     _rows("edges", needs, tuple, anew=True),
     _Edit("old_items", "delete", items, ("run", "n", "first"), tuple),

@@ -109,6 +109,7 @@ IS_ACCEPTED = text("state = 'accepted' AND blocked IS NOT TRUE")
 # An ended run that is paused is being reopened in parts, and holds its slots meanwhile.
 IS_CONCURRENT = text("concurrency IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
 IS_FIRED = text("origin IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
+INHERITS_ORIGIN = text("origin_workflow IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)")
 IS_QUEUED = text("blocked IS TRUE AND finished_at IS NULL AND (previous_state IS NOT NULL OR origin IS NOT NULL)")
 IS_PENDING = text("deferred IS NOT TRUE")
 IS_GRANT = text("what = 'admit'")
@@ -238,12 +239,14 @@ runs = Table(
     Column("expires_at", Moment),
     Column("cancelled_by_operator", Boolean),  # if true, the next cancel by an operator also stops finally and cleanup
     Column("origin_max", Integer),  # how many runs of its backfill or trigger may be active
+    Column("origin_workflow", Text),  # of an inner run that has inherited the origin of its outermost run
     Column("waits_for", Text),  # quota or origin: its next admission check
     Column("queue_priority", SmallInteger),
     Column("previous_state", Text),  # while it waits to restart
     Column("previous_finished_at", Moment),
     Column("rerun_pending", Boolean),  # while tasks are being stopped for a rerun
     Column("retry_class", Text),  # the class that sets default retries, if not task_class; empty: that of each task
+    _partial("runs_inheriting", INHERITS_ORIGIN, "id"),
     _partial("runs_queued", IS_QUEUED, "id"),
     _partial("runs_not_before", text("not_before IS NOT NULL"), "not_before"),
     _partial("runs_expires_at", text("expires_at IS NOT NULL"), "expires_at"),

@@ -40,7 +40,6 @@ from warrener.states import State
 from warrener.store import Changes, Transaction
 from warrener.store.intents import TICKET, Wish, operator_cancel
 from warrener.store.runs import RunFilter, RunRow
-from warrener.store.schedules import schedule_name
 from warrener.store.tasks import TaskRow
 from warrener.values.bounds import MANY, Storable
 from warrener.values.json_text import Json, compact
@@ -238,7 +237,7 @@ async def why_of_run(run: TheRun, gateway: TheGateway) -> WaitingPage:
 def _competitors(tx: Transaction, run: RunRow) -> Sequence[RunRow]:
     """Return the first runs that hold or want the slots which a blocked run waits for."""
     if run.blocked and run.waits_for == "origin":
-        slots = tx.schedules.slots([schedule_name(run.project, run.workflow)])
+        slots = tx.schedules.slots([run.origin_schedule])
         holders = {one.run for one in slots if one.origin == run.origin and (one.is_granted or not one.waits_for)}
         return [*tx.runs.load(sorted(holders - {run.id})[:LIMIT]).values()]
     return tx.runs.concurrent(run.concurrency, LIMIT) if run.concurrency and run.blocked else ()

@@ -16,6 +16,9 @@ checks is fixed, so two runs never hold each other's slots.
 A run that waits is `accepted` and `blocked`. A restart that waits keeps its ended tasks and remembers its previous end;
 the request stays in the store as a deferred intent, and is carried out after admission.
 
+An inner run normally works under the slots of its outermost run. If someone restarts it on its own, it inherits the
+bounds of that run.
+
 There is one exception. An active run that does nothing but await a queued run does not count against that run, because
 neither of them could ever finish otherwise.
 """
@@ -38,10 +41,12 @@ from warrener.rules.ordering import DEFAULT_PRIORITY
 from warrener.runs import FINAL, RunMove, RunState
 from warrener.store.intents import REOPENING, Intent, Intervention, Wish
 from warrener.store.runs import RunRow
-from warrener.store.schedules import ScheduleRow, home_shard, schedule_name
+from warrener.store.schedules import ScheduleRow, home_shard
 from warrener.workflows.data.links import mentions
 from warrener.workflows.scheduling_file.door import fullness, rejection
+from warrener.workflows.throttles import works_within
 from warrener.workflows.time.reading import readable_schedule
+from warrener_services.scheduler.acts.dispatch.waiting import runs_around
 from warrener_services.scheduler.tick.tick import Tick
 
 SUPERSEDED = "superseded"
@@ -86,6 +91,8 @@ def is_admitted(tick: Tick, run: RunRow) -> bool:
 
 def queue_restart(tick: Tick, run: RunRow) -> None:
     """Make an ended run wait for admission like a new one. Runs without any bound are left as they are."""
+    if run.parent is not None:
+        _inherit_bounds(tick, run)
     has_quota = run.parent is None and tick.book.scheduling.file.quota(run.owner).max_queued is not None
     if has_quota or run.origin is not None or run.concurrency is not None:
         tick.runs.queue(run)
@@ -97,7 +104,7 @@ def on_admit(tick: Tick, run: RunRow, _: Intent) -> bool:
     if run.waits_for == "origin":
         _check_key(tick, run)
     else:
-        tick.runs.stirred.add(schedule_name(run.project, run.workflow))
+        tick.runs.stirred.add(run.origin_schedule)
     return True
 
 
@@ -178,8 +185,12 @@ def queue_priority(tick: Tick, run: RunRow) -> int:
 
 def _check(tick: Tick, run: RunRow) -> None:
     """Take a run through the checks that it has not passed yet."""
-    if run.waits_for == "quota":
-        if quota_refusal(tick, run.owner) is not None:
+    if run.parent is not None and _shares_slots(tick, run):
+        run.waits_for, run.blocked = None, False
+        tick.runs.touch(run)
+        tick.book.look_by(tick.now)
+    elif run.waits_for == "quota":
+        if run.parent is None and quota_refusal(tick, run.owner) is not None:
             _block(tick, run)
         elif run.origin is None:
             _check_key(tick, run)
@@ -193,7 +204,7 @@ def _check(tick: Tick, run: RunRow) -> None:
 
 
 def _check_origin(tick: Tick, run: RunRow) -> None:
-    name = schedule_name(run.project, run.workflow)
+    name = run.origin_schedule
     _block(tick, run)
     if name not in tick.runs.stirred and tick.owns(home_shard(name, tick.terms.shards)):
         if (row := tick.tx.schedules.load([name]).get(name)) is None:
@@ -272,7 +283,7 @@ class OriginSlots:
         priorities = {one.run: one.queue_priority or 0 for one in stored}
         wanted = set(names)
         for run in (*tick.runs.new.values(), *tick.runs.changed.values()):
-            if run.origin is not None and (name := schedule_name(run.project, run.workflow)) in wanted:
+            if run.origin is not None and (name := run.origin_schedule) in wanted:
                 origins[run.id], waits_for[run.id] = (name, run.origin), run.waits_for
                 priorities[run.id] = run.queue_priority or 0
                 if run.is_over and run.id not in granted:
@@ -295,7 +306,7 @@ class OriginSlots:
     def take(self, run: RunRow) -> None:
         """Give a slot to a run."""
         assert run.origin is not None
-        self._holders[schedule_name(run.project, run.workflow), run.origin].append(run.id)
+        self._holders[run.origin_schedule, run.origin].append(run.id)
 
     def admit_waiting(self, row: ScheduleRow) -> None:
         """Give the free slots of a deployed workflow to the runs that wait for them."""
@@ -369,6 +380,31 @@ def _supersede(tick: Tick, run: RunRow, active: Sequence[RunRow], waiting: Seque
     return [one for one in waiting if one.state not in FINAL]
 
 
+# ── Inner runs ───────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _inherit_bounds(tick: Tick, run: RunRow) -> None:
+    """Give a restarting inner run the bounds of its outermost run, unless its workflow task waits for it."""
+    if _is_awaited_by_task(tick, run):
+        run.concurrency = run.most_runs = run.origin = run.origin_max = run.origin_workflow = None
+        return
+    root = runs_around(tick, run.id)[-1]
+    run.concurrency, run.most_runs = root.concurrency, root.most_runs
+    run.origin, run.origin_max = root.origin, root.origin_max
+    run.origin_workflow = None if root.origin is None else root.workflow
+
+
+def _shares_slots(tick: Tick, run: RunRow) -> bool:
+    """Return whether a run around an inner run is active. The inner run may outlive it, so it keeps its own slots."""
+    return any(one.state in (RunState.RUNNING, RunState.CANCELLING) for one in runs_around(tick, run.id)[1:])
+
+
+def _is_awaited_by_task(tick: Tick, run: RunRow) -> bool:
+    ref = run.works_for
+    row = None if ref is None else tick.recent(ref) or tick.tx.tasks.load([ref]).get(ref)
+    return row is not None and works_within(row)
+
+
 # ── Active runs that await a queued run ──────────────────────────────────────────────────────────────────────────────
 
 
@@ -400,7 +436,8 @@ class _Awaiters:
 
     def count(self, run: RunRow) -> int:
         """Return how many holders await a run, directly or through one another."""
-        runs: dict[str, RunRow] = {run.id: run, **{one.by.id: one.by for one in self.idle}}
+        outermost = run if run.parent is None else runs_around(self._tick, run.id)[-1]
+        runs: dict[str, RunRow] = {run.id: outermost, **{one.by.id: one.by for one in self.idle}}
         found = all_behind(
             {str(run.id)}, lambda name: [one.by.id for one in self.idle if self._awaits(one, runs[name])]
         )

@@ -195,6 +195,8 @@ class TickRuns:
         self._book.paused.discard(run.id)
         self.ended.append(run)
         self._out.run_event(run)
+        if run.parent is not None:  # its task may have begun to wait for it meanwhile
+            self.ended_children.append(run)
 
     def set_rerun_pending(self, run: RunRow, *, is_pending: bool) -> None:
         """Keep a run from ending while tasks stop for a rerun, or let the next count decide about its end."""

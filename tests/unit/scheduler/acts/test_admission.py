@@ -82,7 +82,8 @@ def failed_runs(mill: Mill, count: int, top: dict[str, Any]) -> list[RunId]:
 
 def assert_one_at_a_time(mill: Mill, expected: list[RunId]) -> None:
     for run in expected:
-        mill.later(seconds=2)
+        for _ in range(2):  # waiting runs are checked once a second, and an inner run may have to follow its outer run
+            mill.later()
         mill.check()
         assert active(mill) == [run]
         mill.end()
@@ -184,6 +185,28 @@ def test_a_retry_waits_for_a_later_run_of_a_trigger_that_consumes_the_latest() -
     failed, later = (run.id for run in mill.runs_of("w"))
     mill.wish(failed, "retry")
     assert_one_at_a_time(mill, [later, failed])
+
+
+@pytest.mark.parametrize("top", [KEYED, {}], ids=["key", "overlap"])
+@pytest.mark.parametrize("retries_outer", [False, True])
+def test_an_inner_run_that_is_retried_on_its_own_has_the_bounds_of_the_outer_run(
+    top: dict[str, Any], retries_outer: bool
+) -> None:
+    mill, inner = Mill(), {"in": {"tasks": {"a": call(retry=0)}}}
+    schedule = {"cron": "@hourly", "overlap": "allow" if top else "queue"}
+    mill.put_up("w", {"sub": {"workflow": "in"}}, schedule=schedule, workflows=inner, **top)
+    mill.later(hours=1)
+    (failed,) = active(mill)
+    mill.end(cause="exit")
+    mill.later(hours=1)
+    (later,) = active(mill)
+    outer = mill.run(failed).parent
+    mill.wish(failed, "retry")
+    if retries_outer:
+        mill.wish(outer, "retry")
+    mill.later(hours=1)  # the next run waits for both
+    assert_one_at_a_time(mill, [later, failed])
+    assert mill.run(outer).state == ("succeeded" if retries_outer else "failed")
 
 
 def test_a_retry_waits_for_the_quota() -> None:

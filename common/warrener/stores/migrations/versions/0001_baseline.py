@@ -119,6 +119,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("expires_at", sa.BigInteger),
         sa.Column("cancelled_by_operator", sa.Boolean),
         sa.Column("origin_max", sa.Integer),
+        sa.Column("origin_workflow", sa.Text),
         sa.Column("waits_for", sa.Text),
         sa.Column("queue_priority", sa.SmallInteger),
         sa.Column("previous_state", sa.Text),
@@ -142,6 +143,12 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         "runs",
         ["project", "workflow"],
         "origin IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)",
+    )
+    _create_partial_index(
+        "runs_inheriting",
+        "runs",
+        ["id"],
+        "origin_workflow IS NOT NULL AND (finished_at IS NULL OR paused_at IS NOT NULL)",
     )
     _create_partial_index("runs_not_before", "runs", ["not_before"], "not_before IS NOT NULL")
     _create_partial_index("runs_open", "runs", ["accepted_at", "id"], "finished_at IS NULL")

@@ -18,6 +18,7 @@ from sqlalchemy import (
     Text,
     bindparam,
     false,
+    func,
     insert,
     select,
     true,
@@ -29,7 +30,17 @@ from warrener.ids import RunId
 from warrener.store.schedules import BackfillRow, BackfillWish, DeployedRow, OriginSlot, ScheduleRow, schedule_name
 from warrener.stores.queries.shards import among, owned
 from warrener.stores.rows import Rows, texts
-from warrener.stores.tables import IS_FIRED, IS_GRANT, backfills, deployed, intents, runs, schedules, stirs
+from warrener.stores.tables import (
+    INHERITS_ORIGIN,
+    IS_FIRED,
+    IS_GRANT,
+    backfills,
+    deployed,
+    intents,
+    runs,
+    schedules,
+    stirs,
+)
 
 _LIMIT = bindparam("limit", type_=Integer())
 _DEPLOYED = len(DeployedRow._fields)
@@ -174,10 +185,10 @@ def _open_backfills(dialect: str) -> tuple[Select[Any], Rows]:
 def _slots(dialect: str) -> tuple[Executable, Rows]:
     going, given = _going(dialect)
     more = runs.c.waits_for, runs.c.queue_priority
-    # Grants are few and short-lived, so those of all workflows are read.
-    grants = select(runs.c.id, runs.c.project, runs.c.workflow, runs.c.origin, *more, true())
-    grants = grants.select_from(intents.join(runs, runs.c.id == intents.c.run)).where(IS_GRANT)
-    return union_all(going.add_columns(*more, false()), grants), given
+    # Grants and inner runs with an origin are few, so those of all workflows are read.
+    slot = runs.c.id, runs.c.project, func.coalesce(runs.c.origin_workflow, runs.c.workflow), runs.c.origin, *more
+    grants = select(*slot, true()).select_from(intents.join(runs, runs.c.id == intents.c.run)).where(IS_GRANT)
+    return union_all(going.add_columns(*more, false()), grants, select(*slot, false()).where(INHERITS_ORIGIN)), given
 
 
 @lru_cache
@@ -185,4 +196,4 @@ def _going(dialect: str) -> tuple[Select[Any], Rows]:
     given = Rows(dialect, {"project": Text(), "workflow": Text()})
     named = (runs.c.project == given.table.c.project) & (runs.c.workflow == given.table.c.workflow)
     query = select(runs.c.id, runs.c.project, runs.c.workflow, runs.c.origin)
-    return query.select_from(given.table.join(runs, named)).where(IS_FIRED), given
+    return query.select_from(given.table.join(runs, named)).where(IS_FIRED, runs.c.parent.is_(None)), given

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from warrener.store.schedules import home_shard, schedule_name
+from warrener.store.schedules import home_shard
 from warrener_services.scheduler.acts.store_news import LOOK_EVERY
 from warrener_services.scheduler.tick.tick import Tick
 
@@ -33,7 +33,7 @@ def keep_time(tick: Tick) -> bool:
 def stir_schedules(tick: Tick) -> None:
     """Stir the schedules of the runs that have ended or wait for a slot, and be awake for the next fire."""
     book = tick.book
-    ended = {schedule_name(run.project, run.workflow) for run in tick.runs.ended if run.origin is not None}
+    ended = {run.origin_schedule for run in tick.runs.ended if run.origin is not None}
     if names := ended | tick.runs.stirred:
         tick.changes.stirred = [(home_shard(name, tick.terms.shards), name) for name in sorted(names)]
         book.fire_at, book.is_firing = min(book.fire_at or tick.now, tick.now + _GATHER), True
