@@ -17,7 +17,7 @@ from warrener.workflows.time.reading import rule_text
 
 _START = BEGIN + timedelta(seconds=START_S - 1)  # a multiple of the step
 _NAME, _STEP, _FIRES = "default/timed", timedelta(seconds=9), 5
-_AFTER_THE_LAST = {"awaits": [{"workflow": "self", "runs": f"SECOND-{_STEP.seconds}..SECOND-{_STEP.seconds}"}]}
+_AFTER_THE_LAST = {"awaits": [{"workflow": "self", "runs": f"SECOND-{_STEP.seconds}", "skipped": "ok"}]}
 _NEVER = {
     "a logical time has two runs": "runs WHERE origin NOT NULL GROUP BY logical_time HAVING count(*) > 1",
     "a run has no fire": "runs WHERE origin NOT NULL AND id NOT IN (SELECT run FROM fires WHERE run NOT NULL)",

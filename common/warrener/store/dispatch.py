@@ -293,6 +293,9 @@ class RunOfTime(NamedTuple):
     time: datetime
     run: RunId
     state: str
+    finished_at: datetime | None = None
+    is_restarting: bool = False
+    """Whether it has ended, but a retry or rerun has been requested."""
 
 
 class Keyed(Protocol[R]):
@@ -380,9 +383,17 @@ class DispatchRows(Protocol):
         ...
 
     def runs_between(self, schedule: str, begins: datetime, ends: datetime, limit: int) -> Sequence[RunOfTime]:
-        """Return the latest outermost runs of a workflow from one time on and before another."""
+        """Return the latest outermost runs of a workflow from one time on and before another.
+
+        This and the next two methods also find the outcomes of runs that have left the store.
+        """
         ...
 
+    def runs_by_id(self, ids: Collection[RunId]) -> Sequence[RunOfTime]: ...
     def last_runs(self, schedule: str, before: datetime, states: Collection[str], limit: int) -> Sequence[RunOfTime]:
-        """Return the latest ones in some states."""
+        """Return the latest ones in some states. With `failed` among them, also those that are being retried."""
+        ...
+
+    def forgotten_until(self, schedule: str) -> datetime | None:
+        """Return the time up to which outcomes of a workflow's runs have been dropped; None if none were."""
         ...

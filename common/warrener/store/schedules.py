@@ -235,6 +235,17 @@ class Fires(Protocol):
         """Return the first fires from one logical time on and before another, without those of a person."""
         ...
 
+    def folded_between(self, schedule: str, begins: datetime, ends: datetime, limit: int) -> dict[datetime, FireState]:
+        """Return the first logical times of folded fires in an interval, each as started or skipped.
+
+        Times that were never due, such as holidays, are left out, and so are the fires of a person.
+        """
+        ...
+
+    def first_clock_time(self, schedule: str) -> datetime | None:
+        """Return the earliest logical time that the schedule itself has fired, however long ago."""
+        ...
+
     def with_runs(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
         """Return those of some logical times for which the clock or a backfill has started a run, however long ago."""
         ...

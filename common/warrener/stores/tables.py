@@ -765,7 +765,20 @@ folded_fires = Table(
     Column("started", Integer, nullable=False),
     Column("skipped", Integer, nullable=False),
     Column("seconds", LargeBinary, nullable=False),  # by zlib: a bit for each second that was a run's logical time
+    Column("skipped_seconds", LargeBinary, nullable=False),  # the same for times that were due, and got no run
+    Column("first_clock_at", Moment),  # the earliest logical time that the schedule itself fired, not a backfill
     PrimaryKeyConstraint("schedule", "day"),
+)
+
+run_outcomes = Table(  # how outermost runs ended that have left the store, for the tasks that await them
+    "run_outcomes",
+    metadata,
+    Column("run", Text, primary_key=True),
+    Column("workflow", Text, nullable=False),  # PROJECT/NAME
+    Column("time", Moment, nullable=False),  # its logical time, or else its acceptance
+    Column("state", Text),  # null: the outcomes of this workflow up to this time were dropped
+    Column("finished_at", Moment, nullable=False),
+    Index("run_outcomes_times", "workflow", "time", "run"),
 )
 
 backfills = Table(

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
+
+import pytest
 
 from databases import DAY, NOW, RUN, Open, run_row
 from warrener.dispatch.datasets import Announcement, announce
 from warrener.dispatch.journal import Journal, turn_at
 from warrener.rules.ordering import NEVER
 from warrener.store import Changes, Store, Transaction
-from warrener.store.dispatch import ANY, LOAN, InterestRow, LoanRow, Memo, WaitRow, Wakeup
+from warrener.store.dispatch import ANY, LOAN, InterestRow, LoanRow, Memo, RunOfTime, WaitRow, Wakeup
+from warrener.stores.queries import past
 
 
 def turn(work: Callable[[Journal], Any], tx: Transaction) -> Any:
@@ -78,3 +81,23 @@ async def test_a_run_has_its_logical_time_or_else_that_of_its_acceptance(store: 
     await store.transact(lambda tx: tx.write(Changes(new_runs=runs)))
     found = await store.read(lambda tx: tx.dispatch.runs_between("default/w", NOW - DAY, NOW + DAY, 9))
     assert [one.run for one in found] == [run.id for run in runs[:2]]
+
+
+async def test_runs_that_have_left_the_store_keep_their_outcomes(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(past, "MAX_OUTCOMES", 2)
+    runs = [run_row(f"k{n}", state="failed", finished_at=NOW - DAY, logical_time=NOW - n * DAY) for n in range(1, 5)]
+    await store.transact(lambda tx: tx.write(Changes(new_runs=runs)))
+
+    def known(tx: Transaction) -> list[Sequence[RunOfTime]]:
+        return [
+            tx.dispatch.last_runs("default/w", NOW, ["failed"], 2),
+            tx.dispatch.runs_between("default/w", NOW - 2 * DAY, NOW, 9),
+            tx.dispatch.runs_by_id([runs[0].id]),
+        ]
+
+    before = await store.read(known)
+    assert [len(found) for found in before] == [2, 2, 1]
+    await store.transact(lambda tx: tx.past.drop(tx.past.find(runs[0].shard, NOW, 9), NOW))
+    assert await store.read(lambda tx: tx.runs.load([run.id for run in runs])) == {}
+    assert await store.read(known) == before
+    assert await store.read(lambda tx: tx.dispatch.forgotten_until("default/w")) == NOW - 3 * DAY

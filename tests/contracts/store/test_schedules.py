@@ -89,6 +89,9 @@ async def test_folding_keeps_the_counts_and_which_times_have_run(store: Store) -
     for folded in (1, 1, 1, 1, 0):
         assert await store.read(lambda tx: tx.fires.with_runs(NAME, TIMES)) == {*TIMES[:2], TIMES[5]}
         assert await store.transact(lambda tx: tx.fires.fold(NOW + DAY, 1)) == folded
+        assert await store.read(lambda tx: tx.fires.first_clock_time(NAME)) == TIMES[0]
+    folded_times = await store.read(lambda tx: tx.fires.folded_between(NAME, TIMES[1], TIMES[3], 9))
+    assert folded_times == {TIMES[1]: "started", TIMES[2]: "skipped"}
     assert [one[1:] for one in await store.read(lambda tx: tx.fires.folded(NAME, NOW + DAY, 9))] == [(1, 0), (2, 1)]
     assert await store.read(lambda tx: tx.fires.waiting(NAME, 9)) == [FIRES[4]]
 

@@ -8,10 +8,14 @@ from typing import Any
 import pytest
 
 from mill import Mill
-from rig import call, job, jobber
+from rig import at_once, call, job, jobber
 from warrener.errors import Refused
+from warrener.messages.reports import Outcome
 from warrener.rules.ordering import NEVER
 from warrener.rules.time.windows import read_window
+from warrener.store import Changes
+from warrener.store.intents import Wish
+from warrener.stores.queries import past
 from warrener.values.zones import zone_of
 
 
@@ -42,7 +46,7 @@ def test_a_window_has_made_and_expected_fires_and_counts_those_before_the_beginn
     mill.go_to("12:30")
     mill.end()
     mill.go_to("13:00")
-    run = waiter(mill, "HOUR-3..HOUR")
+    run = waiter(mill, "HOUR-3..HOUR", before_first="ignore")
     assert "1 of 4, 2 before the beginning; missing: 2026-03-01T13:30:00Z (expected)" in mill.why(run)
     mill.put_up("up", schedule="15,30,45 * * * *")  # it is resolved once
     for time in ("13:15", "13:30"):
@@ -106,7 +110,7 @@ def test_a_failure_fails_its_waiters_at_once_unless_they_hope_for_a_rerun(mill: 
 
 @pytest.mark.parametrize(
     ("runs", "state"),
-    [("LAST_RUN", "upstream_failed"), ("LAST_RUN-2..LAST_RUN-1", "ordered"), ("LAST_SUCCESS", "ordered")],
+    [("LAST_RUN", "upstream_failed"), ("LAST_RUN-1", "ordered"), ("LAST_SUCCESS", "ordered")],
 )
 def test_the_last_runs(mill: Mill, runs: str, state: str) -> None:
     for report in ({}, {"cause": "error"}):
@@ -159,14 +163,14 @@ def test_urgency_is_lent_along_the_whole_graph_until_the_waiter_goes(mill: Mill)
 
 def test_at_least_holds_although_members_are_ignored(mill: Mill) -> None:
     mill.put_up("up", schedule="@daily")
-    assert mill.task(waiter(mill, "TODAY-9..TODAY-3", at_least=5)).state == "upstream_failed"
+    assert mill.task(waiter(mill, "TODAY-9..TODAY-3", at_least=5, before_first="ignore")).state == "upstream_failed"
 
 
 def test_the_times_that_a_backfill_has_before_it_are_expected_until_it_ends(mill: Mill) -> None:
     mill.put_up("up", schedule="@daily")
     backfill = mill.client.backfill("up", "2026-02-25", "2026-02-28")
     mill.later()
-    run = waiter(mill, "TODAY-1")
+    run = waiter(mill, "TODAY-1", before_first="ignore")
     assert mill.task(run).message == "it waits for up in TODAY-1"
     mill.client.steer_backfill(backfill.id, "cancel")
     mill.later()
@@ -181,3 +185,123 @@ def test_a_waiter_follows_a_fire_that_a_deploy_has_moved(mill: Mill) -> None:
     mill.go_to("15:00")
     mill.end()
     assert mill.task(run).state == "ordered"
+
+
+def decision(mill: Mill, runs: str, **more: Any) -> str:
+    """Return the state of a new task that awaits a window, or `passes`."""
+    run = mill.begin({"a": job(awaits={"workflow": "up", "runs": runs, **more})})  # no worker takes it
+    return "passes" if mill.task(run).state == "ready" else str(mill.task(run).state)
+
+
+def clean_up(mill: Mill) -> None:
+    """Archive every run of `up`, and fold all fires."""
+    mill.later()
+    for shard in {run.shard for run in mill.runs_of("up")}:
+        mill.do(lambda tx, shard=shard: tx.past.drop(tx.past.find(shard, mill.now, 5_000), mill.now))
+    mill.do(lambda tx: tx.fires.fold(mill.now, 100))
+    assert not mill.runs_of("up")
+    assert not mill.do(lambda tx: tx.fires.history("default/up", mill.now, 1))
+
+
+@pytest.mark.parametrize("runs", ["LAST_RUN", "LAST_SUCCESS", "TODAY-1"])
+def test_by_default_only_its_own_workflow_may_never_have_run(mill: Mill, runs: str) -> None:
+    mill.put_up("up", schedule="@daily")
+    run = waiter(mill, runs)
+    assert (mill.task(run).state, "before_first: ignore" in mill.task(run).message) == ("upstream_failed", True)
+    assert mill.task(mill.begin({"a": call(awaits={"workflow": "self", "runs": runs})}, "new")).state == "ordered"
+
+
+@pytest.mark.parametrize("schedule", ["none", "kept", "changed"])
+def test_housekeeping_changes_no_decision(mill: Mill, schedule: str) -> None:
+    if schedule != "none":
+        mill.put_up("up", schedule={"cron": "30 * * * *", "misfire": "skip"})
+    for time, report in (("12:30", {}), ("13:30", {"cause": "error"})):
+        mill.go_to(time)
+        if schedule == "none":
+            mill.begin({"a": call()}, "up")
+        mill.end(**report)
+    mill.go_to("15:00")  # the hour from 14:00 gets no run
+    if schedule == "changed":
+        mill.put_up("up", schedule="45 * * * *")
+    windows = ["HOUR-3", "HOUR-2", "HOUR-1", "HOUR-4", "LAST_RUN", "LAST_RUN-1", "LAST_SUCCESS"]
+    for _ in ("before", "after"):
+        passing = [runs for runs in windows if decision(mill, runs) == "passes"]
+        assert passing == ["HOUR-3", "LAST_RUN-1", "LAST_SUCCESS"]
+        assert decision(mill, "HOUR-1", before_first="ignore") == "upstream_failed"
+        assert decision(mill, "HOUR-2", before_first="ignore", skipped="ok") == "upstream_failed"
+        assert decision(mill, "HOUR-1", skipped="ok") == "passes"
+        clean_up(mill)
+
+
+def test_a_failed_backfill_stays_failed_after_housekeeping(mill: Mill) -> None:
+    mill.put_up("up", {"a": call(retry=0)}, schedule="@daily")
+    mill.client.backfill("up", "2026-02-27", "2026-02-28")
+    for report in ({}, {"cause": "error"}):
+        mill.later()
+        mill.end(**report)
+    clean_up(mill)
+    lenient = {"before_first": "ignore", "skipped": "ok"}
+    assert [decision(mill, runs, **lenient) for runs in ("TODAY-2", "TODAY-1")] == ["passes", "upstream_failed"]
+
+
+def test_a_forgotten_outcome_satisfies_nothing(mill: Mill, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(past, "MAX_OUTCOMES", 1)
+    for report in ({"cause": "error"}, {"cause": "error"}, {}):
+        mill.end(mill.begin({"a": call()}, "up"), **report)
+        mill.later()
+    clean_up(mill)
+    windows = "LAST_RUN", "LAST_RUN-2", "TODAY"
+    states = [decision(mill, runs, before_first="ignore", skipped="ok") for runs in windows]
+    assert states == ["passes", "upstream_failed", "upstream_failed"]
+    assert (
+        at_once(
+            mill.store.look(
+                lambda db: db.exec_driver_sql(
+                    "SELECT count(*) FROM run_outcomes WHERE workflow = 'default/up'"
+                ).scalar()
+            )
+        )
+        == 2
+    )
+
+
+@pytest.mark.parametrize("runs", ["TODAY-3..TODAY-1", "LAST_RUN-2..LAST_RUN"])
+@pytest.mark.parametrize("how", ["failed", "again"])
+def test_a_window_waits_for_a_backfill_that_repairs_it(mill: Mill, how: str, runs: str) -> None:
+    mill.put_up("up", {"a": call(retry=0)}, schedule="@daily")
+    mill.client.backfill("up", "2026-02-26", "2026-02-28")
+    for _ in range(3):
+        mill.later()
+        mill.end(cause="error")
+    mill.client.backfill("up", "2026-02-26", "2026-02-28", **{how: True})
+    mill.later()
+    run = waiter(mill, runs)
+    for _ in range(3):
+        assert mill.task(run).state == "deferred"
+        mill.end()
+        mill.later()
+    assert mill.task(run).state != "deferred"
+    assert decision(mill, runs) == "passes"
+
+
+@pytest.mark.parametrize("runs", ["TODAY", "LAST_RUN"])
+def test_a_window_waits_for_a_retry(mill: Mill, runs: str) -> None:
+    for report in ({}, {"cause": "error"}):
+        mill.end(up := mill.begin({"a": call()}, "up"), **report)
+        mill.later()
+    mill.wish(up, "retry")
+    run = waiter(mill, runs)
+    assert mill.task(run).state == "deferred"
+    mill.end(up, cause="error")
+    assert mill.task(run).state == "upstream_failed"
+
+
+def test_a_requested_retry_counts_before_its_scheduler_has_seen_it(mill: Mill) -> None:
+    up = mill.begin({"a": call()}, "up")
+    run = waiter(mill, "TODAY")
+    mill.deliver(mill.hands[next(iter(mill.hands))].report(mill.flying()[0], Outcome.FAILED, cause="error"))
+    mill.do(lambda tx: tx.write(Changes(wanted=[Wish(up, "retry", mill.now)])))
+    for _ in range(2):
+        at_once(mill.dispatcher.step())
+    mill.later()
+    assert mill.task(run).state == "deferred"

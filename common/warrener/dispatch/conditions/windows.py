@@ -2,6 +2,10 @@
 
 A member is a logical time of a schedule, or one run of a workflow without a schedule. Ticks write while this reads, so
 it reads the cursor, then the fires, then the runs: each is at least as new as the one before.
+
+Only a run that succeeded satisfies a member, unless the author says otherwise. Housekeeping must not change that
+decision, so the outcomes of archived runs and the times of folded fires count like the rows that they replace. A
+member whose outcome is no longer known never satisfies the window.
 """
 
 from __future__ import annotations
@@ -11,7 +15,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from functools import partial
-from itertools import islice
+from itertools import islice, product
 
 from warrener.dispatch.conditions.findings import MOST_KEYS, Fields, Inquiry, WaitFinding, some_of
 from warrener.dispatch.journal import Journal
@@ -21,18 +25,23 @@ from warrener.dispatch.wait_rows import waits_within
 from warrener.errors import Cause, TaskFailed
 from warrener.ids import RunId
 from warrener.rules.time.rhythms import JUST
-from warrener.rules.time.timetable import FireReason
-from warrener.rules.time.windows import MOST_MEMBERS, read_window
+from warrener.rules.time.timetable import NEVER_DUE
+from warrener.rules.time.windows import MOST_MEMBERS, TimeWindow, read_window
 from warrener.runs import FINAL, RunState
 from warrener.store.dispatch import ANY, LOAN, RunOfTime, WaitRow, WakeReason
-from warrener.store.schedules import FireRow, FireState, ScheduleRow, schedule_name
+from warrener.store.schedules import BackfillRow, FireRow, FireState, ScheduleRow, schedule_name
+from warrener.values.instants import EARLIEST
 from warrener.values.json_text import compact
-from warrener.values.zones import stamp
+from warrener.values.zones import SECOND, stamp
 from warrener.workflows.graph.circles import shown_circle
 from warrener.workflows.time.reading import schedule_of
 
-_BEFORE, _EXPECTED, _SKIPPED, _ARCHIVED = "before the beginning", "expected", "skipped", "archived"
-_LEFT_OUT = (FireReason.CALENDAR, FireReason.MISSING)
+_BEFORE, _EXPECTED, _SKIPPED, _FORGOTTEN = "before the beginning", "expected", "skipped", "outcome forgotten"
+_RESTARTING = "about to run again"
+_FAILED = (RunState.FAILED, RunState.CANCELLED)
+_ADVICE = {_BEFORE: "before_first: ignore", _SKIPPED: "skipped: ok"}
+_RESTART_POLL = 5 * SECOND
+"""A restart that is refused causes no event, so the window is checked again after this time."""
 _MOST_ROWS = 5 * MOST_MEMBERS
 _A_MEMBER, _A_SEARCH = 50_000, 10_000
 _TO_COME = {"to_come": True}
@@ -70,20 +79,21 @@ def _look(journal: Journal, project: str, asked: Fields, members: Fields | None)
     row = journal.tx.schedules.load([name]).get(name)
     if not members or members == _TO_COME:
         members = _resolve(journal, name, row, asked, has_waited=bool(members))
-    elif row is not None and asked["skipped"] == "ok" and _was_moved(row, members.get("times", ())):
+    elif row is not None and _was_moved(row, members.get("times", ())):
         members = {**_resolve(journal, name, row, asked, has_waited=True), "version": row.deployed.version}
     standing: dict[str, _Standing] = {
-        f"an earlier run ({n + 1})": (_BEFORE, None) for n in range(members.get("lacks", 0))
+        f"an earlier run ({n + 1})": (members["why"], None) for n in range(members.get("lacks", 0))
     }
-    runs = journal.tx.runs.load(members.get("runs", ()))
-    standing |= {f"run {run}": (runs[run].state if run in runs else _ARCHIVED, run) for run in members.get("runs", ())}
+    runs = {one.run: one for one in journal.rows.runs_by_id(members["runs"])} if members.get("runs") else {}
+    standing |= _of_runs(journal, row, members.get("runs", ()), runs)
     if "times" in members and row is not None:
         standing |= _of_times(journal, row, members["times"])
     rhythms = schedule_of(row.deployed.rule).timetable.rhythms if row is not None and row.deployed.rule else ()
     searches = len(rhythms) * len(standing)
     journal.work += _A_MEMBER * len(standing) + _A_SEARCH * searches
-    keys = {*members.get("times", ()), *(time_key(run.logical_time) for run in runs.values())}
-    is_resolved = not members.get("lacks") or asked["before_first"] == "ignore"
+    # The events of a run without a logical time have the empty key.
+    keys = {*members.get("times", ()), *(key for run in runs.values() for key in (time_key(run.time), time_key(None)))}
+    is_resolved = not members.get("lacks") or (members["why"] == _BEFORE and asked["before_first"] == "ignore")
     keys = keys if is_resolved and standing and len(keys) <= MOST_KEYS else {ANY}
     found = (
         _judge(asked, standing) if standing else WaitFinding(None, f"a run of {asked['workflow']} in {asked['runs']}")
@@ -92,13 +102,14 @@ def _look(journal: Journal, project: str, asked: Fields, members: Fields | None)
     return found._replace(
         says=found.says + (f" (resolved anew for its version {members['version']})" if "version" in members else ""),
         interests=interests,
+        again_at=journal.now + _RESTART_POLL if any(state == _RESTARTING for state, _ in standing.values()) else None,
         searches=searches,
         progress={**found.progress, "members": members if is_resolved else None},
     )
 
 
 def _was_moved(row: ScheduleRow, texts: Sequence[str]) -> bool:
-    """Tell whether a deploy has moved an expected fire. Counted as skipped, it would let a waiter go without a run."""
+    """Tell whether a deploy has moved an expected fire. The waiter then follows the new times."""
     if row.deployed.rule is None:
         return False
     timetable = schedule_of(row.deployed.rule).timetable.within()
@@ -109,24 +120,26 @@ def _was_moved(row: ScheduleRow, texts: Sequence[str]) -> bool:
 
 def _resolve(journal: Journal, name: str, row: ScheduleRow | None, asked: Fields, *, has_waited: bool) -> Fields:
     window, (begins, ends) = read_window(asked["runs"]), map(datetime.fromisoformat, asked["interval"])
+    is_scheduled = row is not None and row.deployed.rule is not None
     if window.counts_runs:
-        states = FINAL if window.unit == "LAST_RUN" else {RunState.SUCCEEDED}
-        last = journal.rows.last_runs(name, ends, states, 1 - window.first)[-window.last :]
-        return {"runs": [one.run for one in reversed(last)], "lacks": window.size - len(last)}
-    if row is None or row.deployed.rule is None:
+        return _last_runs(journal, name, window, ends, is_scheduled=is_scheduled)
+    if row is None or not is_scheduled:
         found, sort = (
             [one.run for one in reversed(journal.rows.runs_between(name, begins, ends, MOST_MEMBERS + 1))],
             "runs",
         )
+        if (forgotten_until := journal.rows.forgotten_until(name)) is not None and begins <= forgotten_until:
+            return {"runs": found, "lacks": 1, "why": _FORGOTTEN}
         if len(found) < asked.get("at_least", 1) and (has_waited or (ends > journal.now and not asked.get("is_own"))):
             return _TO_COME
         if not found:
-            return {"lacks": 1}
+            had_begun = journal.rows.runs_between(name, EARLIEST, begins, 1)
+            return {"lacks": 1, "why": _SKIPPED if had_begun else _BEFORE}
         members: Sequence[str] = found
     else:
         members, sort = _times(journal, row, begins, ends), "times"
         if not members and asked.get("is_own"):
-            return {"lacks": 1}
+            return {"lacks": 1, "why": _BEFORE}
     if not asked.get("at_least", 1) <= len(members) <= MOST_MEMBERS:
         has = f"more than {MOST_MEMBERS:,}" if len(members) > MOST_MEMBERS else f"{len(members) or 'no'}"
         says = f"{asked['workflow']} has {has} runs from {stamp(begins)} to {stamp(ends)}"
@@ -134,58 +147,102 @@ def _resolve(journal: Journal, name: str, row: ScheduleRow | None, asked: Fields
     return {sort: members}
 
 
+def _last_runs(journal: Journal, name: str, window: TimeWindow, before: datetime, *, is_scheduled: bool) -> Fields:
+    """Resolve `LAST_RUN` or `LAST_SUCCESS`. The runs of one logical time of a schedule are one member."""
+    states, wanted = FINAL if window.unit == "LAST_RUN" else {RunState.SUCCEEDED}, 1 - window.first
+    found: dict[object, RunOfTime] = {}
+    while len(found) < wanted:
+        page = journal.rows.last_runs(name, before, states, wanted)
+        for one in page:
+            found.setdefault(one.time if is_scheduled else one.run, one)
+        if len(page) < wanted:
+            break
+        before = page[-1].time
+    forgotten_until = journal.rows.forgotten_until(name)
+    known = [one.run for one in found.values() if forgotten_until is None or one.time > forgotten_until]
+    last = known[-window.last : wanted]
+    return {"runs": last[::-1], "lacks": window.size - len(last), "why": _FORGOTTEN if forgotten_until else _BEFORE}
+
+
 def _times(journal: Journal, row: ScheduleRow, begins: datetime, ends: datetime) -> list[str]:
     """Return the logical times of an interval: those in the ledger, those to come, and those before the ledger."""
     timetable = schedule_of(row.deployed.rule or "").timetable
-    fires = journal.tx.fires.between(row.name, begins, ends, _MOST_ROWS)
-    first = _first_fire(journal, row, begins, fires) or ends
+    span = row.name, begins, ends, _MOST_ROWS
+    fired = {one.logical_time for one in journal.tx.fires.between(*span) if one.reason not in NEVER_DUE}
+    fired.update(journal.tx.fires.folded_between(*span))
+    first = journal.tx.fires.first_clock_time(row.name) or ends
     ruled = islice(timetable.within(begins, min(ends, timetable.ends_at)).times(begins - JUST), MOST_MEMBERS + 1)
     times = {time for time in ruled if not first <= time <= row.deployed.since}  # there, another timetable held
-    return [*map(stamp, sorted(times | {one.logical_time for one in fires if one.reason not in _LEFT_OUT}))]
+    return [*map(stamp, sorted(times | fired))]
 
 
-def _first_fire(journal: Journal, row: ScheduleRow, begins: datetime, fires: Sequence[FireRow]) -> datetime | None:
-    """Return a time at which a schedule had begun: of its fire before an interval, or else of the first within."""
-    earlier = journal.tx.fires.history(row.name, begins, 1)
-    return min((one.logical_time for one in (*earlier, *fires) if not one.origin), default=None)
+def _of_runs(
+    journal: Journal, row: ScheduleRow | None, members: Sequence[RunId], runs: Mapping[RunId, RunOfTime]
+) -> dict[str, _Standing]:
+    """Return the states of members that are runs. A later run of the same logical time replaces a failed one."""
+    standing = {run: (_state_of(runs[run]) if run in runs else _FORGOTTEN, run) for run in members}
+    failed = {one.time.isoformat(): one.run for one in sorted(runs.values()) if _state_of(one) in _FAILED}
+    latest = _of_times(journal, row, [*failed]) if failed and row is not None and row.deployed.rule else {}
+    replaced = {failed[text]: one for text, one in latest.items() if one[0] == _EXPECTED or one[1] is not None}
+    return {f"run {run}": replaced.get(run, one) for run, one in standing.items()}
 
 
 def _of_times(journal: Journal, row: ScheduleRow, texts: Sequence[str]) -> dict[str, _Standing]:
+    """Return the states of members that are logical times. A failure counts only if no further run is expected."""
     times = [*map(datetime.fromisoformat, texts)]
     span = row.name, times[0], times[-1] + JUST, _MOST_ROWS
-    fires = defaultdict[datetime, set[str]](set)
-    for one in journal.tx.schedules.open_backfills([row.name]):
-        for time in times:
-            if one.begins_at <= time < one.ends_at and (time < one.cursor if one.newest_first else time > one.cursor):
-                fires[time].add(FireState.WAITING)
-    ledger = journal.tx.fires.between(*span)
-    first = _first_fire(journal, row, times[0], ledger) or row.next_at
-    for fire in ledger:
-        fires[fire.logical_time].add(fire.state)
-    found = {one.run: one for one in journal.rows.runs_between(*span)}
-    if any(fire.run and fire.run not in found for fire in ledger):  # read anew: a run may have left just now
-        found = {**_archived(journal.tx.fires.between(*span)), **found}
-    runs = {one.time: one for one in sorted(found.values(), key=_promise)}
-    return {
-        text: (runs[time].state, runs[time].run)
-        if time in runs
-        else (_without_run(row, time, fires[time], first), None)
-        for text, time in zip(texts, times, strict=True)
-    }
+    backfills = journal.tx.schedules.open_backfills([row.name])
+    fires, ledger = defaultdict[datetime, set[str]](set), journal.tx.fires.between(*span)
+    for time, state in (
+        *((one.logical_time, one.state) for one in ledger),
+        *journal.tx.fires.folded_between(*span).items(),
+    ):
+        fires[time].add(state)
+    for backfill, time in product(backfills, times):
+        repeats = backfill.again or backfill.only_failed
+        if _is_ahead(backfill, time) and (repeats or FireState.STARTED not in fires[time]):
+            fires[time].add(FireState.WAITING)
+    first = journal.tx.fires.first_clock_time(row.name) or row.next_at
+    found = {**_archived(ledger), **{one.run: one for one in journal.rows.runs_between(*span)}}
+    runs = {one.time: one for one in sorted(found.values(), key=_precedence)}
+    standing: dict[str, _Standing] = {}
+    for text, time in zip(texts, times, strict=True):
+        run = runs.get(time)
+        if run is None:
+            standing[text] = _without_run(row, time, fires[time], first), None
+        elif _state_of(run) in _FAILED and _without_run(row, time, fires[time], first) == _EXPECTED:
+            standing[text] = _EXPECTED, None
+        else:
+            standing[text] = _state_of(run), run.run
+    return standing
+
+
+def _is_ahead(backfill: BackfillRow, time: datetime) -> bool:
+    """Return whether a backfill has yet to reach a logical time of its range."""
+    is_to_come = time < backfill.cursor if backfill.newest_first else time > backfill.cursor
+    return is_to_come and backfill.begins_at <= time < backfill.ends_at
 
 
 def _archived(fires: Sequence[FireRow]) -> dict[RunId, RunOfTime]:
-    return {one.run: RunOfTime(one.logical_time, one.run, one.run_state) for one in fires if one.run and one.run_state}
+    return {
+        one.run: RunOfTime(one.logical_time, one.run, one.run_state, one.run_finished_at)
+        for one in fires
+        if one.run and one.run_state
+    }
 
 
-def _promise(run: RunOfTime) -> tuple[bool, bool, str]:
-    """Rank the runs of one logical time: a success counts, else one that goes on, else the last."""
-    return run.state == RunState.SUCCEEDED, run.state not in FINAL, run.run
+def _state_of(run: RunOfTime) -> str:
+    return _RESTARTING if run.is_restarting else run.state
+
+
+def _precedence(run: RunOfTime) -> tuple[bool, bool, datetime, str]:
+    """Rank the runs of one logical time: an unfinished run counts, else the last to end that was not cancelled."""
+    return _state_of(run) not in FINAL, run.state != RunState.CANCELLED, run.finished_at or EARLIEST, run.run
 
 
 def _without_run(row: ScheduleRow, time: datetime, fires: set[str], first: datetime | None) -> str:
     if fires:
-        return _EXPECTED if FireState.WAITING in fires else _ARCHIVED if FireState.STARTED in fires else _SKIPPED
+        return _EXPECTED if FireState.WAITING in fires else _FORGOTTEN if FireState.STARTED in fires else _SKIPPED
     if row.deployed.rule is None:
         return _SKIPPED
     timetable = schedule_of(row.deployed.rule).timetable
@@ -196,16 +253,15 @@ def _without_run(row: ScheduleRow, time: datetime, fires: set[str], first: datet
 
 def _judge(asked: Fields, standing: Mapping[str, _Standing]) -> WaitFinding:
     """Decide on a window by the states of its members."""
-    skipped = "ignore" if asked["skipped"] == "ok" else "fail"
     fates: dict[str, str] = {
         RunState.SUCCEEDED: "met", RunState.FAILED: asked["failed"], RunState.CANCELLED: asked["failed"],
-        _BEFORE: asked["before_first"], _SKIPPED: skipped, _ARCHIVED: skipped,
+        _BEFORE: asked["before_first"], _SKIPPED: "ignore" if asked["skipped"] == "ok" else "fail", _FORGOTTEN: "fail",
     }  # fmt: skip
     named = defaultdict[str, list[str]](list)
     for name, (state, run) in standing.items():
         named[fates.get(state, "wait")].append(f"{name} ({f'run {run} ' if run and run not in name else ''}{state})")
     states = [state for state, _ in standing.values()]
-    others = "".join(f", {states.count(one):,} {one}" for one in (_BEFORE, _SKIPPED, _ARCHIVED) if one in states)
+    others = "".join(f", {states.count(one):,} {one}" for one in (_BEFORE, _SKIPPED, _FORGOTTEN) if one in states)
     says = f"{asked['workflow']} in {asked['runs']}: {len(named['met']):,} of {len(states):,}{others}"
     needed = asked.get("at_least", len(states) - len(named["ignore"]))
     if len(named["met"]) >= needed:
@@ -213,9 +269,10 @@ def _judge(asked: Fields, standing: Mapping[str, _Standing]) -> WaitFinding:
             WakeReason.MET, says, [run for state, run in standing.values() if state == RunState.SUCCEEDED]
         )
     if (spare := len(named["met"]) + len(named["wait"]) - needed) < 0:
-        return WaitFinding(
-            WakeReason.UPSTREAM_FAILED, f"it awaits {says}; it cannot have {some_of(named['fail'] or named['ignore'])}"
-        )
+        fields = " and ".join(field for one, field in _ADVICE.items() if one in states and fates[one] == "fail")
+        advice = f". Backfill the missing runs and retry, or accept them with {fields}" if fields else ""
+        lacking = some_of(named["fail"] or named["ignore"])
+        return WaitFinding(WakeReason.UPSTREAM_FAILED, f"it awaits {says}; it cannot have {lacking}{advice}")
     going = [run for state, run in standing.values() if run and state not in fates][:MOST_KEYS]
     running = {run for state, run in standing.values() if state == RunState.RUNNING}
     loans = [(LOAN, run) for run in going if run in running]

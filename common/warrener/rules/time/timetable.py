@@ -27,6 +27,10 @@ class FireReason(StrEnum):
     CAUGHT_UP = "caught_up"
 
 
+NEVER_DUE = (FireReason.CALENDAR, FireReason.MISSING)
+"""The reasons of skipped fires for which no run was ever expected."""
+
+
 @dataclass(frozen=True, slots=True)
 class Timetable:
     """The instants of some rhythms from `begins_at` on, and before `ends_at`.

@@ -47,6 +47,7 @@ from warrener.stores.tables import (
     marks,
     needs,
     parked,
+    run_outcomes,
     runs,
     shards,
     strays,
@@ -59,6 +60,9 @@ from warrener.values.bounds import storable
 
 _PARTS = (tasks, needs, maps, items, attempts, usage, deaths, strays, interventions, logs, marks, waits)
 """The tables with rows of a run, in the order of dropping. Tasks go first: a run that lacks some cannot be retried."""
+
+MAX_OUTCOMES = 10_000
+"""How many outcomes are kept for each workflow after its runs have left the store."""
 
 _PAGES_AT_ONCE = 500
 """A page has 4 KiB."""
@@ -113,7 +117,9 @@ class SqlPast:
 
     def drop(self, rows: Sequence[PastRow], before: datetime) -> None:
         over = self._still_over({row.run for row in rows}, before)
-        self._tell_fires([row.run for row in rows if row.table == runs.name and row.run in over])
+        leaving = [row.run for row in rows if row.table == runs.name and row.run in over]
+        self._tell_fires(leaving)
+        self._keep_outcomes(leaving)
         for name, table in _TABLES.items():
             keys = [_key_of(table, row) for row in rows if row.table == name and row.run in over]
             if keys:
@@ -133,6 +139,33 @@ class SqlPast:
         ]
         if ends:
             self._connection.execute(_FIRE_OF_RUN, ends)
+
+    def _keep_outcomes(self, leaving: Collection[RunId]) -> None:
+        """Record how runs ended, so that a task that awaits them decides as it would have before they left."""
+        among, given = one_of(self._connection, runs.c.id, leaving)
+        rows = [
+            {
+                "run": run.id, "workflow": schedule_name(run.project, run.workflow), "state": run.state,
+                "time": run.logical_time or run.accepted_at, "finished_at": run.finished_at,
+            }
+            for run in self._connection.execute(select(runs).where(among, runs.c.parent.is_(None)), given)
+        ]  # fmt: skip
+        if not rows:
+            return
+        among, given = one_of(self._connection, run_outcomes.c.run, leaving)
+        self._connection.execute(delete(run_outcomes).where(among), given)  # a restored run leaves a second time
+        self._connection.execute(run_outcomes.insert(), rows)
+        for workflow in sorted({row["workflow"] for row in rows}):
+            self._trim_outcomes(workflow)
+
+    def _trim_outcomes(self, workflow: str) -> None:
+        """Drop the oldest outcomes of a workflow that has too many. One row without a state marks the gap."""
+        at = run_outcomes.c
+        newest_first = select(at.time, at.run).where(at.workflow == workflow).order_by(at.time.desc(), at.run.desc())
+        if (last := self._connection.execute(newest_first.offset(MAX_OUTCOMES).limit(1)).first()) is not None:
+            self._connection.execute(update(run_outcomes).where(at.run == last.run).values(state=None))
+            older = at.workflow == workflow, at.time <= last.time, (at.time < last.time) | (at.run < last.run)
+            self._connection.execute(delete(run_outcomes).where(*older))
 
     def unused_definitions(self, limit: int) -> Sequence[str]:
         query = select(workflows.c.digest).where(_UNUSED).order_by(workflows.c.digest).limit(limit)

@@ -80,8 +80,9 @@ class AwaitedRuns(_Windowed):
 
     workflow: NameText
     runs: _Window
-    before_first: Literal["ignore", "wait", "fail"] = "ignore"
-    skipped: Literal["ok", "fail"] = "ok"
+    before_first: Literal["ignore", "wait", "fail"] | None = None
+    """The default is `ignore` for earlier runs of the same workflow, so that its first run can start; else `fail`."""
+    skipped: Literal["ok", "fail"] = "fail"
     failed: Literal["fail", "wait"] = "fail"
 
     @model_validator(mode="after")

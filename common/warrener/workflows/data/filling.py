@@ -63,7 +63,12 @@ def _filled(one: Json, context: Context, run: RunRow, budget: Budget) -> dict[st
         ends = (_time(run),) * 2 if window.counts_runs else window.interval(_time(run), zone_of(one.get("zone", "UTC")))
         if workflow == run.workflow:  # a run waits only for those before it
             ends = ends[0], min(ends[1], _time(run))
-        return {"workflow": workflow, "is_own": workflow == run.workflow, "interval": [end.isoformat() for end in ends]}
+        return {
+            "workflow": workflow,
+            "is_own": workflow == run.workflow,
+            "interval": [end.isoformat() for end in ends],
+            "before_first": one.get("before_first", "ignore" if workflow == run.workflow else "fail"),
+        }
     if "dataset" in one:
         template, steps = compile_template(one["dataset"]), _steps(one, run, context, budget)
         budget.work.take(_A_PATH * len(steps))

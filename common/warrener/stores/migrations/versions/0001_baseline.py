@@ -661,8 +661,21 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("started", sa.Integer, nullable=False),
         sa.Column("skipped", sa.Integer, nullable=False),
         sa.Column("seconds", sa.LargeBinary, nullable=False),
+        sa.Column("skipped_seconds", sa.LargeBinary, nullable=False),
+        sa.Column("first_clock_at", sa.BigInteger),
         sa.PrimaryKeyConstraint("schedule", "day"),
     )
+
+    op.create_table(
+        "run_outcomes",
+        sa.Column("run", sa.Text, nullable=False),
+        sa.Column("workflow", sa.Text, nullable=False),
+        sa.Column("time", sa.BigInteger, nullable=False),
+        sa.Column("state", sa.Text),
+        sa.Column("finished_at", sa.BigInteger, nullable=False),
+        sa.PrimaryKeyConstraint("run"),
+    )
+    op.create_index("run_outcomes_times", "run_outcomes", ["workflow", "time", "run"])
 
     op.create_table(
         "backfills",

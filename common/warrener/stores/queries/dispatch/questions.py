@@ -16,6 +16,7 @@ from sqlalchemy import (
     Table,
     Text,
     bindparam,
+    exists,
     func,
     or_,
     select,
@@ -23,12 +24,29 @@ from sqlalchemy import (
     update,
 )
 
+from warrener.ids import RunId
 from warrener.rules.data.urgency import Urgency, greatest
+from warrener.runs import RunState
 from warrener.store.dispatch import ANY, LOAN, EntryRow, Memo, RunOfTime, VersionRow, Wakeup
+from warrener.store.intents import REOPENING
 from warrener.stores.queries.dispatch.keyed import LIMIT, SqlKeyed, is_among
 from warrener.stores.queries.shards import among, owned
 from warrener.stores.rows import Rows, one_of
-from warrener.stores.tables import entries, interests, journal, loans, memos, metadata, runs, versions, waits, wakeups
+from warrener.stores.tables import (
+    entries,
+    intents,
+    interests,
+    interventions,
+    journal,
+    loans,
+    memos,
+    metadata,
+    run_outcomes,
+    runs,
+    versions,
+    waits,
+    wakeups,
+)
 from warrener.values.instants import EARLIEST
 
 _PAGE_CHARACTERS = 1_000_000
@@ -43,6 +61,16 @@ _AGENDA = select(
     select(func.min(memos.c.id)).scalar_subquery(),
     *(select(func.min(one.c.due_at)).where(one.c.due_at.is_not(None)).scalar_subquery() for one in _TIMED),
 )
+_RESTART_REQUESTED = exists().where(
+    intents.c.shard == runs.c.shard, intents.c.run == runs.c.id, intents.c.what.in_(sorted(REOPENING))
+)
+_WAS_RESTARTED = exists().where(
+    interventions.c.run == runs.c.id, interventions.c.what.in_(sorted(REOPENING)), interventions.c.problem.is_(None)
+)
+# An ended run is paused while a large restart is written in parts.
+_IS_RESTARTING = runs.c.finished_at.is_not(None) & (runs.c.paused_at.is_not(None) | _RESTART_REQUESTED)
+_OF_RUN = runs.c.id, runs.c.state, runs.c.finished_at, _IS_RESTARTING
+_OUTCOMES = select(*run_outcomes.c["time", "run", "state", "finished_at"]).where(run_outcomes.c.state.is_not(None))
 
 
 class SqlDispatchRows:
@@ -114,20 +142,43 @@ class SqlDispatchRows:
     def runs_between(self, schedule: str, begins: datetime, ends: datetime, limit: int) -> Sequence[RunOfTime]:
         return self._runs(schedule, begins, ends, limit)
 
+    def runs_by_id(self, ids: Collection[RunId]) -> Sequence[RunOfTime]:
+        among, given = one_of(self._connection, runs.c.id, ids)
+        query = select(func.coalesce(runs.c.logical_time, runs.c.accepted_at), *_OF_RUN).where(among)
+        found = [*map(RunOfTime._make, self._connection.execute(query, given))]
+        if left := {*ids} - {one.run for one in found}:
+            among, given = one_of(self._connection, run_outcomes.c.run, left)
+            found += (RunOfTime(*row) for row in self._connection.execute(_OUTCOMES.where(among), given))
+        return found
+
     def last_runs(self, schedule: str, before: datetime, states: Collection[str], limit: int) -> Sequence[RunOfTime]:
-        return self._runs(schedule, EARLIEST, before, limit, runs.c.state.in_(sorted(states)))
+        return self._runs(schedule, EARLIEST, before, limit, sorted(states))
+
+    def forgotten_until(self, schedule: str) -> datetime | None:
+        at = run_outcomes.c
+        query = select(at.time, at.state).where(at.workflow == schedule).order_by(at.time, at.run)
+        oldest = self._connection.execute(query.limit(1)).first()
+        return oldest.time if oldest is not None and oldest.state is None else None
 
     def _runs(
-        self, schedule: str, begins: datetime, ends: datetime, limit: int, *more: ColumnElement[bool]
+        self, schedule: str, begins: datetime, ends: datetime, limit: int, states: Sequence[str] = ()
     ) -> list[RunOfTime]:
         project, _, workflow = schedule.partition("/")
-        ours = runs.c.workflow == workflow, runs.c.project == project, runs.c.parent.is_(None), *more
+        ours = [runs.c.workflow == workflow, runs.c.project == project, runs.c.parent.is_(None)]
+        if states:
+            ours.append(or_(runs.c.state.in_(states), *([_WAS_RESTARTED] if RunState.FAILED in states else [])))
         found: list[RunOfTime] = []
         for time, *only in ([runs.c.logical_time], [runs.c.accepted_at, runs.c.logical_time.is_(None)]):
-            query = select(time, runs.c.id, runs.c.state).where(*ours, *only, time >= begins, time < ends)
+            query = select(time, *_OF_RUN).where(*ours, *only, time >= begins, time < ends)
             query = query.order_by(runs.c.logical_time.desc(), runs.c.accepted_at.desc()).limit(limit)
             found += map(RunOfTime._make, self._connection.execute(query))
-        return sorted(found, reverse=True)[:limit]
+        # The outcomes come second: a run that leaves meanwhile is seen twice, rather than never.
+        at = run_outcomes.c
+        query = _OUTCOMES.where(at.workflow == schedule, at.time >= begins, at.time < ends)
+        query = query.where(~exists().where(runs.c.id == at.run), *([at.state.in_(states)] if states else []))
+        query = query.order_by(at.time.desc(), at.run.desc()).limit(limit)
+        found += (RunOfTime(*row) for row in self._connection.execute(query))
+        return sorted({one.run: one for one in found}.values(), reverse=True)[:limit]
 
 
 def _most_urgent(table: Table) -> list[ColumnElement[Any]]:

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import re
 import zlib
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
-from datetime import datetime
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import UTC, datetime
 from typing import Any
 
 from sqlalchemy import BigInteger, Connection, Select, bindparam, delete, func, insert, select
 
+from warrener.rules.time.timetable import NEVER_DUE
 from warrener.runs import RunState
-from warrener.store.schedules import HAND, BackfillRow, FireRow, FireState, FoldedDay
+from warrener.store.schedules import CLOCK, HAND, BackfillRow, FireRow, FireState, FoldedDay
 from warrener.stores.rows import Rows
 from warrener.stores.tables import IS_WAITING, fires, folded_fires, runs, to_microseconds
 from warrener.values.zones import DAY, SECOND
@@ -48,6 +50,27 @@ class SqlFires:
         ours = fires.c.schedule == schedule, ~fires.c.origin.startswith(HAND)
         query = select(fires).where(*ours, fires.c.logical_time >= begins, fires.c.logical_time < ends)
         return self._fires(query.order_by(fires.c.logical_time).limit(limit))
+
+    def folded_between(self, schedule: str, begins: datetime, ends: datetime, limit: int) -> dict[datetime, FireState]:
+        at, found = folded_fires.c, dict[datetime, FireState]()
+        days = select(folded_fires).where(
+            at.schedule == schedule, at.day >= _day_of(begins.astimezone(UTC)), at.day < ends
+        )
+        for row in self._connection.execute(days.order_by(at.day).limit(limit)).all():
+            started, due = _unpacked(row.seconds), _unpacked(row.seconds) | _unpacked(row.skipped_seconds)
+            for second in _set_bits(due):
+                if len(found) >= limit:
+                    return found
+                if begins <= (time := row.day + second * SECOND) < ends:
+                    found[time] = FireState.STARTED if started >> second & 1 else FireState.SKIPPED
+        return found
+
+    def first_clock_time(self, schedule: str) -> datetime | None:
+        ledger = select(fires.c.logical_time).where(fires.c.schedule == schedule, fires.c.origin == CLOCK)
+        at = folded_fires.c
+        days = select(at.first_clock_at).where(at.schedule == schedule, at.first_clock_at.is_not(None))
+        queries = ledger.order_by(fires.c.logical_time).limit(1), days.order_by(at.day).limit(1)
+        return min(filter(None, map(self._connection.scalar, queries)), default=None)
 
     def with_runs(self, schedule: str, times: Sequence[datetime]) -> set[datetime]:
         given = Rows(self._connection.dialect.name, {"moment": BigInteger()})
@@ -111,12 +134,17 @@ class SqlFires:
         taken = delete(folded_fires).where(folded_fires.c.schedule == schedule, folded_fires.c.day == day)
         old = self._connection.execute(taken.returning(folded_fires)).one_or_none()
         started, skipped, seconds = (0, 0, 0) if old is None else (old.started, old.skipped, _unpacked(old.seconds))
+        skipped_seconds = 0 if old is None else _unpacked(old.skipped_seconds)
+        clock_times = [old and old.first_clock_at, *(row.logical_time for row in rows if row.origin == CLOCK)]
         for row in rows:
             started, skipped = started + (row.run is not None), skipped + (row.run is None)
             if row.run is not None and not row.origin.startswith(HAND):
                 seconds |= _bit_of(row.logical_time)
-        packed = zlib.compress(seconds.to_bytes(_BYTES_A_DAY))
-        self._connection.execute(insert(folded_fires).values((schedule, day, started, skipped, packed)))
+            elif row.run is None and row.reason not in NEVER_DUE:
+                skipped_seconds |= _bit_of(row.logical_time)
+        packed = (zlib.compress(bits.to_bytes(_BYTES_A_DAY)) for bits in (seconds, skipped_seconds))
+        first = min(filter(None, clock_times), default=None)
+        self._connection.execute(insert(folded_fires).values((schedule, day, started, skipped, *packed, first)))
         gone = delete(fires).where(*(fires.c[name] == bindparam(name) for name in _KEY))
         self._connection.execute(gone, [dict(zip(_KEY, row, strict=False)) for row in rows])
 
@@ -130,6 +158,11 @@ def _day_of(moment: datetime) -> datetime:
 
 def _bit_of(moment: datetime) -> int:
     return 1 << (moment - _day_of(moment)) // SECOND
+
+
+def _set_bits(bits: int) -> Iterator[int]:
+    """Yield the positions of the bits that are set, the lowest first."""
+    return (found.start() for found in re.finditer("1", f"{bits:b}"[::-1]))
 
 
 def _unpacked(seconds: bytes) -> int:
