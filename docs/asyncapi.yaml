@@ -2904,6 +2904,19 @@ components:
           minimum: 1
           title: Iteration
           type: integer
+        stale_outputs:
+          default: []
+          items:
+            maxItems: 3
+            minItems: 3
+            prefixItems:
+            - type: integer
+            - type: integer
+            - type: integer
+            type: array
+          maxItems: 1000
+          title: Stale Outputs
+          type: array
         code_at:
           anyOf:
           - $ref: '#/components/schemas/PackAddress'

@@ -7,6 +7,7 @@ from typing import Any
 from rig import Hand, Rig, begin
 from warrener.errors import Cause
 from warrener.ids import RunId
+from warrener.kinds import Kind
 from warrener.messages.orders import Order
 from warrener.messages.reports import Outcome
 from warrener.messages.submissions import CancelRuns
@@ -18,10 +19,10 @@ from warrener.values.json_text import compact
 
 
 class RunDriver:
-    """Submits a workflow of calls and plays its worker and its operator. Tasks are named without their run."""
+    """Submits a workflow and plays its one worker and its operator. Tasks are named without their run."""
 
-    def __init__(self, tasks: dict[str, Any], rig: Rig | None = None, **top: Any) -> None:
-        self.rig, self.worker = rig or Rig(), Hand("caller", slots=50)
+    def __init__(self, tasks: dict[str, Any], rig: Rig | None = None, kind: Kind = Kind.CALL, **top: Any) -> None:
+        self.rig, self.worker = rig or Rig(), Hand("worker", kind, slots=50)
         self.rig.hire(self.worker)
         self.run = begin(self.rig, tasks, **top)
         self.settle()

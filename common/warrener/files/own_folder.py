@@ -15,6 +15,9 @@ back: the complete outputs of another iteration of `repeat`, and outputs that so
 A worker cannot know whether another attempt will follow: its report may have come too late, or a user may rerun the
 task. If outputs overlap the job's own inputs, the directory therefore moves to `<site>/replaced/<run>/<n>` instead of
 being deleted. It stays there until the next attempt begins, or until the run's files are cleaned up.
+
+`<site>/replaced/<run>/<n>.outputs` records which outputs of a task are in the run directory. When the task runs again,
+the files that it no longer produces are removed by that record. So are those of tasks that do not run again.
 """
 
 from __future__ import annotations
@@ -23,7 +26,7 @@ import json
 import os
 import re
 import secrets
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -33,10 +36,11 @@ from warrener.files.regular import entered, read_regular, replace_regular
 from warrener.files.removal import ASIDE, empty_aside, set_aside
 from warrener.files.site import REPLACED
 from warrener.files.trees import fingerprint, found, matching, overlaps, parent, set_mode
-from warrener.ids import AttemptRef
+from warrener.ids import AttemptRef, RunId
 
 _LOST = "lost-"
 _FOLDER = re.compile(rf"(?:{_LOST})?([0-9a-z]{{16}}-\d+)-(\d+)")
+_RECORD = ".outputs"
 _MOST_BYTES = 64 * 1024 * 1024
 
 
@@ -119,10 +123,26 @@ class OwnFolder:
         """
         moving = _moving(self.folder) or self._begin_to_move(names, run, inputs, iteration)
         for number, name in enumerate(moving.names):
-            _move(self.folder, number, name, run)
+            for _ in range(2):  # another task may remove the empty directory above it at that very moment
+                _move(self.folder, number, name, run)
             moved()
         if not self.folder.exists():
             raise superseded()
+        self._replace_record(moving, run)
+
+    def _replace_record(self, moving: _Moving, run: Path) -> None:
+        """Record the new outputs, and remove the earlier ones, unless the task is a loop that builds on them."""
+        folder, name = self._retained.parent, f"{self._ref.n}{_RECORD}"
+        if (earlier := _moving(folder, name)) is not None and moving.iteration > 1:
+            both = dict(
+                zip((*earlier.names, *moving.names), (*earlier.fingerprints, *moving.fingerprints), strict=True)
+            )
+            moving = moving._replace(names=[*both], fingerprints=[*both.values()])
+        elif earlier is not None:
+            _remove_outputs(earlier, run, self._work, keep={*moving.names})
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with entered(folder) as inside:
+            replace_regular(inside, name, json.dumps(moving).encode())
 
     def undo(self, run: Path, *, also_all: bool = False) -> None:
         """Take back outputs that have moved if others have not, or `also_all`; what was there before comes back."""
@@ -169,11 +189,50 @@ class OwnFolder:
         return moving
 
 
-def _moving(folder: Path) -> _Moving | None:
+def remove_stale_outputs(work: Path, run_id: RunId, run: Path, ranges: Sequence[tuple[int, int, int]]) -> None:
+    """Remove the outputs that earlier executions of other tasks have left in a run directory.
+
+    Files that were changed since are kept, and an input that such a task changed in place is restored. Several workers
+    may do this at the same time: a record is deleted only after its files are gone.
+
+    Args:
+        work: The work directory of the site.
+        run_id: The run.
+        run: The run directory.
+        ranges: The first and last task number of each range, and the last attempt whose outputs are stale.
+    """
+    folder = work.with_name(REPLACED) / run_id
+    numbers = [int(path.stem) for path in folder.glob(f"*{_RECORD}") if path.stem.isdecimal()]
+    for n in sorted(numbers, reverse=True):
+        last_stale = max((attempt for first, last, attempt in ranges if first <= n <= last), default=0)
+        record = _moving(folder, f"{n}{_RECORD}") if last_stale else None
+        if record is not None and record.attempt <= last_stale:
+            _undo(folder / str(n), run, also_all=True)
+            _remove_outputs(record, run, work)
+            (folder / f"{n}{_RECORD}").unlink(missing_ok=True)
+    empty_aside(work, lambda: None)
+
+
+def _remove_outputs(record: _Moving, run: Path, work: Path, keep: Container[str] = ()) -> None:
+    """Set aside the recorded outputs that are unchanged, and remove their directories if these are empty."""
+    for name, expected in zip(record.names, record.fingerprints, strict=True):
+        if name not in keep and expected and fingerprint(run, name) == expected:
+            with suppress(FileNotFoundError), parent(run, name) as above:
+                os.rename(Path(name).name, work / f"{ASIDE}{secrets.token_hex(8)}", src_dir_fd=above)
+    _remove_made(record, run)
+
+
+def _remove_made(moving: _Moving, run: Path) -> None:
+    for name in reversed(moving.made):
+        with suppress(OSError), parent(run, name) as above:
+            os.rmdir(Path(name).name, dir_fd=above)
+
+
+def _moving(folder: Path, name: str = "outputs") -> _Moving | None:
     """Return what moves; None if nothing does yet."""
     try:
         with entered(folder) as inside:
-            return _Moving(*json.loads(read_regular("outputs", _MOST_BYTES, folder=inside)))
+            return _Moving(*json.loads(read_regular(name, _MOST_BYTES, folder=inside)))
     except (OSError, ValueError, TypeError, RecursionError):
         return None
 
@@ -209,9 +268,7 @@ def _undo(folder: Path, run: Path, *, also_all: bool = False) -> None:
                 os.rename(output.name, output, src_dir_fd=above)
             if os.path.lexists(before):
                 os.rename(before, output.name, dst_dir_fd=above)
-    for name in reversed(moving.made):
-        with suppress(OSError), parent(run, name) as above:
-            os.rmdir(Path(name).name, dir_fd=above)
+    _remove_made(moving, run)
     (folder / "outputs").unlink(missing_ok=True)
 
 

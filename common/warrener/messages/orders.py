@@ -28,6 +28,8 @@ from warrener.values.json_text import Json
 DIRECT_FOR = timedelta(hours=1)
 """How long after it was issued a direct order may start without a claim."""
 
+MAX_STALE_RANGES = 1_000
+
 
 class RunSite(Part):
     """The site with the folder of a run, for a job that is a guest at another one."""
@@ -73,6 +75,9 @@ class Order(AttemptPart):
     """The first attempt that did the same work as this one. Attempts with the same value share their checkpoint."""
     iteration: int = Field(default=1, ge=1, le=LARGEST)
     """The iteration of a job with `repeat`. A job builds on the outputs of earlier iterations, not earlier attempts."""
+    stale_outputs: list[tuple[int, int, int]] = Field(default=[], max_length=MAX_STALE_RANGES)
+    """Tasks of the run whose output files are removed before this one starts: the numbers of the first and the last
+    task of a range, and their last stale attempt."""
     code_at: PackAddress | None = None
     """Set for a job with `code`, if the store has that pack."""
     run_site: RunSite | None = None

@@ -60,6 +60,8 @@ class RunRow:
     expires_at: datetime | None = None
     cancelled_by_operator: bool | None = None
     """Whether an operator has cancelled the run since it last started. Cleared when the run ends."""
+    stale_outputs: str | None = None
+    """The ranges of tasks whose output files a rerun has made stale, as JSON."""
     origin_max: int | None = None
     """How many runs of its backfill or trigger may be active. For a schedule, the current `overlap` applies."""
     origin_workflow: str | None = None

@@ -74,7 +74,7 @@ _DIALECT = postgresql.dialect()  # type: ignore[no-untyped-call]
 
 _RUN = tuple(field.name for field in fields(RunRow) if field.init)
 _TASK = tuple(column.name for column in tasks.c if column is not tasks.c.changed)
-_RULED = ("closing", "on_failure", "outcome", "blocked", "cancelled_by_operator")
+_RULED = ("closing", "on_failure", "outcome", "blocked", "cancelled_by_operator", "stale_outputs")
 _SUBMITTED = ("task_class", "retry_class", "when_full", "notify")
 _BOUNDS = ("concurrency", "most_runs", "origin", "origin_max", "origin_workflow")
 _TIMED = ("counts_from", "not_before", "expires_at")

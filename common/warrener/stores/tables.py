@@ -238,6 +238,7 @@ runs = Table(
     Column("not_before", Moment),
     Column("expires_at", Moment),
     Column("cancelled_by_operator", Boolean),  # if true, the next cancel by an operator also stops finally and cleanup
+    Column("stale_outputs", Text),  # ranges of tasks whose output files a rerun has made stale, as JSON
     Column("origin_max", Integer),  # how many runs of its backfill or trigger may be active
     Column("origin_workflow", Text),  # of an inner run that has inherited the origin of its outermost run
     Column("waits_for", Text),  # quota or origin: its next admission check

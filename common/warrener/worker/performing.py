@@ -12,8 +12,10 @@ from contextlib import suppress
 from typing import Any, Literal
 
 from warrener.errors import Cause, TaskFailed
+from warrener.files.own_folder import remove_stale_outputs
+from warrener.files.threads import in_thread
 from warrener.kinds import Kind
-from warrener.performer import Light, Performer
+from warrener.performer import Assignment, Light, Performer
 from warrener.target import AFTER_S
 from warrener.values.json_text import Json
 from warrener.worker import endings
@@ -87,6 +89,8 @@ class Running:
 
     async def _outcome(self, work: Work) -> endings.Ending | None:
         try:
+            if work.order.stale_outputs and work.order.run_site is None:
+                await in_thread(_remove_stale_outputs, work.assignment)
             output = await self._performer.perform(work.assignment)
         except BaseException as error:
             # Any exception is the attempt's end, not the worker's; but for a coroutine that is thrown away.
@@ -206,3 +210,8 @@ def _seconds(work: Work) -> float:
 
 def unheard(stream: Literal["stdout", "stderr"], text: str, missing: int = 0) -> None:
     """Drop text that is printed before the start or after the end."""
+
+
+def _remove_stale_outputs(assignment: Assignment) -> None:
+    order, site = assignment.order, assignment.site
+    remove_stale_outputs(site.work, order.run, site.run_folder(order.run, order.project), order.stale_outputs)

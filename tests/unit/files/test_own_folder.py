@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from warrener.errors import Cause, TaskFailed
-from warrener.files.own_folder import OwnFolder, _move
+from warrener.files.own_folder import OwnFolder, _move, remove_stale_outputs
 from warrener.ids import AttemptRef, RunId
 
 RUN = RunId("0123456789abcdef")
@@ -199,3 +199,32 @@ def test_stale_attempt_does_not_roll_back_its_finished_successor(place: Place) -
     with pytest.raises(TaskFailed, match="another attempt of the task has begun"):
         place.own(0).begin(place.run)
     assert place.files == NEW
+
+
+def test_rerun_removes_the_outputs_that_the_job_no_longer_produces(place: Place) -> None:
+    moves(place)
+    place.own(1).remove()
+    write(place.run, {"done/y": "written by another task"})
+    place.own(2).begin(place.run)
+    write(place.own(2).files, {"table": "newer"})
+    place.own(2).move_outputs(["table"], place.run)
+    expected = {"done": None, "done/x": "new", "done/y": "written by another task", "table": "newer", "other": "old"}
+    assert place.files == expected
+
+
+@pytest.mark.parametrize(
+    ("ranges", "is_stale"), [([(0, 1, 9), (2, 3, 1)], True), ([(4, 9, 9)], False), ([(3, 3, 0)], False)]
+)
+def test_outputs_of_other_tasks_are_removed_only_if_they_are_stale(
+    place: Place, ranges: list[tuple[int, int, int]], is_stale: bool
+) -> None:
+    moves(place)
+    place.own(1).remove()
+    remove_stale_outputs(place.work, RUN, place.run, ranges)
+    assert place.files == ({"other": "old"} if is_stale else NEW)
+
+
+def test_removing_stale_outputs_restores_inputs_that_were_changed_in_place(place: Place) -> None:
+    replaces_inputs(place)
+    remove_stale_outputs(place.work, RUN, place.run, [(3, 3, 1)])
+    assert place.files == OLD

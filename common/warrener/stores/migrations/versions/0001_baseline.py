@@ -118,6 +118,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("not_before", sa.BigInteger),
         sa.Column("expires_at", sa.BigInteger),
         sa.Column("cancelled_by_operator", sa.Boolean),
+        sa.Column("stale_outputs", sa.Text),
         sa.Column("origin_max", sa.Integer),
         sa.Column("origin_workflow", sa.Text),
         sa.Column("waits_for", sa.Text),

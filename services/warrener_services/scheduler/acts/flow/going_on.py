@@ -106,7 +106,7 @@ def write_reopened(tick: Tick, run: RunRow, part: ReopenedPart) -> bool:
     if part.last:
         end_pause(tick, run)
     if part.run is not None:
-        for name in ("unfinished", "failed", "cancelled", "closing", "on_failure", "outcome"):
+        for name in ("unfinished", "failed", "cancelled", "closing", "on_failure", "outcome", "stale_outputs"):
             setattr(run, name, getattr(part.run, name))
         reopen_run(tick, run)
         for change in part.changes.tasks:  # nobody hears the tick that has ended them

@@ -27,6 +27,7 @@ from warrener_services.scheduler.acts.dispatch.loans import lend_again
 from warrener_services.scheduler.acts.dispatch.products import promise
 from warrener_services.scheduler.acts.dispatch.waiting import forget_passed, forget_wait, is_unbegun
 from warrener_services.scheduler.acts.placing.lost_sites import leave_if_lost
+from warrener_services.scheduler.acts.stale_outputs import mark_replaced_items
 from warrener_services.scheduler.book.soundness import fault_of
 from warrener_services.scheduler.tick.alerts import task_reopened
 from warrener_services.scheduler.tick.tick import Tick
@@ -290,6 +291,7 @@ def reopen(
     )
     replaced, not_done = anew & again, course.ended_badly | {n for n, row in rows.items() if row.state not in FINAL}
     left_out = {n for n in not_done if rows[n].parent in replaced}
+    mark_replaced_items(run, (row for row in rows.values() if row.parent in replaced and row.parent not in instead))
     # An item of an old list stays as it is: the new list has one in its place.
     again = {n for n in again if rows[n].parent not in anew or rows[n].parent not in again} | left_out
     # What still waits for one of them counts its needs anew.

@@ -17,6 +17,7 @@ from warrener.workflows.fields.policy import APPROVED, is_said, policy_of
 from warrener.workflows.packed import Ends, chosen_case, is_wanted, rendered
 from warrener_services.scheduler.acts.dispatch.waiting import give_token, has_awaited, is_blocked, may_work
 from warrener_services.scheduler.acts.sections import written
+from warrener_services.scheduler.acts.stale_outputs import mark_ended_task
 from warrener_services.scheduler.book.soundness import fault_of
 from warrener_services.scheduler.tick.alerts import task_recovered
 from warrener_services.scheduler.tick.tick import Tick
@@ -132,6 +133,8 @@ def _account(tick: Tick, row: TaskRow) -> None:
         forget_items(tick, row)
     if row.kind == Kind.WORKFLOW and row.state is State.CANCELLED:
         cancel_child(tick, row)
+    if row.kind == Kind.JOB:
+        mark_ended_task(tick, row)
 
 
 def may_excuse(row: TaskRow, condition: str | None) -> bool:

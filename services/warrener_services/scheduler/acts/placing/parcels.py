@@ -22,6 +22,7 @@ from warrener.values.json_text import compact
 from warrener.workflows.fields.policy import is_said, policy_of
 from warrener_services.scheduler.acts.grace import grace_deadline
 from warrener_services.scheduler.acts.hosts.suspicion import is_apart
+from warrener_services.scheduler.acts.stale_outputs import stale_ranges
 from warrener_services.scheduler.acts.usage import last_progress
 from warrener_services.scheduler.book.book import Book
 from warrener_services.scheduler.tick.tick import Tick
@@ -136,6 +137,8 @@ def _order_json(tick: Tick, row: TaskRow, before: str | None, *, claim: bool) ->
         own += f',"first_attempt":{row.first_attempt}'
     if row.kind == Kind.JOB and is_said(policy, "repeats"):
         own += f',"iteration":{json.loads(row.section)["item"]["iteration"]}'
+    if claim and (stale := stale_ranges(tick, row)):
+        own += f',"stale_outputs":{json.dumps(stale)}'
     if claim and row.kind == Kind.JOB and '"code":' in section:
         own += _code_at(tick, json.loads(section).get("code"))
     return f'{{{own},{same},"body":{section}}}'

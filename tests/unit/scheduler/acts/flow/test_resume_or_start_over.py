@@ -7,8 +7,9 @@ from typing import Any
 
 import pytest
 
-from rig import call
+from rig import call, job
 from run_driver import RunDriver
+from warrener.kinds import Kind
 from warrener.runs import RunState
 from warrener.store import Changes
 from warrener.workflows.definition import Definition
@@ -149,3 +150,27 @@ def test_delay_applies_again_after_a_rerun_of_the_upstream_task() -> None:
     driver.succeed("ship")
     assert driver.running == []
     assert driver.finish() == ["verify"]
+
+
+def test_later_jobs_are_told_which_output_files_a_rerun_has_made_stale() -> None:
+    def writes(name: str, **fields: Any) -> dict[str, Any]:
+        return {"job": {"argv": ["true"], "outputs": [name]}, **fields}
+
+    tasks = {
+        "list": job(),
+        "large": writes("out/large", when="tasks.list.output | length > 1"),
+        "each": writes("out/item-{{ item }}", for_each="tasks.list.output"),
+        "merge": job(needs=["large", "each"], join="none_failed"),
+    }
+    driver = RunDriver(tasks, kind=Kind.JOB)
+    driver.succeed("list", output=["a", "b"])
+    large, first, last = (driver.order(name).n for name in ("large", "each[0]", "each[1]"))
+    driver.succeed("large", "each[0]", "each[1]")
+    assert driver.order("merge").stale_outputs == []
+    driver.succeed("merge")
+    driver.command("rerun", tasks=["list"])
+    driver.succeed("list", output=["a"])
+    assert driver.order("each[0]").stale_outputs == [(large, large, 1)]  # it could still be a cache hit of an old item
+    driver.rig.crash()
+    driver.succeed("each[0]")
+    assert driver.order("merge").stale_outputs == [(first, last, 1), (large, large, 1)]
