@@ -66,7 +66,7 @@ def look_around(tick: Tick) -> None:
     for intent in _each(tick, _in_order(tick, wanted), lambda intent: (intent.run, intent.id)):
         if intent.run in in_parts or intent.id in tick.changes.done:
             continue
-        if not tick.full and (intent.run not in begun or _cancels_rerun(tick, intent)) and _carry_out(tick, intent):
+        if not tick.full and (intent.run not in begun or _overtakes_rerun(tick, intent)) and _carry_out(tick, intent):
             tick.changes.done.append(intent.id)
         else:
             begun.add(intent.run)
@@ -98,9 +98,10 @@ def _expand_accepted(tick: Tick, page: Sequence[tuple[RunRow, str | None]], limi
     tick.cpu.next_phase()
 
 
-def _cancels_rerun(tick: Tick, intent: Intent) -> bool:
-    """Return whether an intent cancels a run whose rerun waits for tasks to stop. That wait has no upper bound."""
-    return intent.what == "cancel" and any(run.rerun_pending for run in tick.runs.named({intent.run}).values())
+def _overtakes_rerun(tick: Tick, intent: Intent) -> bool:
+    """Return whether an intent goes ahead of a rerun that waits for tasks to end. That wait may depend on it."""
+    may_unblock = intent.what in ("cancel", "pause", "resume", "approve", "reject")
+    return may_unblock and any(run.rerun_pending for run in tick.runs.named({intent.run}).values())
 
 
 def _carry_out(tick: Tick, intent: Intent) -> bool:

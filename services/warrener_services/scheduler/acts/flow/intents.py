@@ -343,7 +343,8 @@ def _rerun(tick: Tick, run: RunRow, intent: Intent) -> bool:
     if not detail.get("cancel"):
         refuse_busy(busy, "wait for its end, or stop it first with `--cancel`")
     for row in busy:
-        if row.state is not State.CANCELLING:
+        has_started = row.parent is None or course.rows[row.parent].state is State.DEFERRED
+        if row.state is not State.CANCELLING and not (is_teardown(row.policy) and has_started):
             cancel_task(tick, row, "it runs again")
     if busy or course.waits_for_a_cancel(again):
         tick.runs.set_rerun_pending(run, is_pending=True)

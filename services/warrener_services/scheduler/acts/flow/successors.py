@@ -229,7 +229,7 @@ def _excuse(tick: Tick, row: TaskRow, handler: TaskRow) -> None:
 
 def stand_in_line(tick: Tick, row: TaskRow) -> None:
     """Begin a task whose needs are met: decide what was left open for their ends, and make it ready."""
-    if is_said(row.policy, "cleans") and tick.runs.named({row.run})[row.run].rerun_pending:
+    if is_said(row.policy, "cleans") and row.parent is None and tick.runs.named({row.run})[row.run].rerun_pending:
         tick.note(row)  # the task that it cleans up after may only have been stopped in order to run again
         row.due_at = tick.now + _CLEANUP_RECHECK
         tick.book.look_by(row.due_at)

@@ -53,6 +53,18 @@ def test_second_operator_cancel_stops_teardown(form: str) -> None:
     assert (driver.finish(), driver.state) == ([], RunState.CANCELLED)
 
 
+@each_role
+@pytest.mark.parametrize("form", ["map", "workflow"])
+def test_rerun_with_cancel_waits_for_running_teardown_even_in_a_pause(role: str, form: str) -> None:
+    driver = RunDriver(**with_teardown(role, form), workflows={"two-steps": TWO_STEPS})
+    driver.succeed("up")
+    driver.command("pause")
+    driver.command("rerun", tasks=["up"], cancel=True)
+    driver.command("resume")
+    steps = FORMS[form][1]
+    assert (driver.finish(), driver.state) == ([*steps, "up", *steps], RunState.SUCCEEDED)
+
+
 def test_cancels_are_counted_again_after_a_retry() -> None:
     driver = RunDriver(**with_teardown("finally", "task"))
     driver.cancel()
