@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import sqlite3
 import time
 from collections.abc import Callable
@@ -10,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import Any
+from weakref import WeakValueDictionary
 
 from sqlalchemy import URL, Connection, Engine, create_engine, event
 from sqlalchemy.exc import OperationalError
@@ -23,6 +25,19 @@ from warrener.stores.transaction import transaction_on
 _WAL_WITHIN_S = 10.0
 
 
+_writers: WeakValueDictionary[tuple[int, Path], ThreadPoolExecutor] = WeakValueDictionary()
+
+
+def _writer_of(path: Path) -> ThreadPoolExecutor:
+    """Return the one thread that writes to a file for all stores of this process; it ends with the last of them.
+
+    SQLite's write lock is not fair: a waiting connection only polls for it. A busy scheduler takes the lock again at
+    once, and would keep the gateway from committing a submission for many seconds. A shared thread serves them in turn.
+    """
+    unused = ThreadPoolExecutor(1, thread_name_prefix="sqlite-writer")  # it starts its thread with the first job
+    return _writers.setdefault((os.getpid(), path.resolve()), unused)
+
+
 class SQLite:
     """SQLite in a file, write-ahead log, fsync at every commit; one thread writes, another reads."""
 
@@ -31,7 +46,7 @@ class SQLite:
         self.where = f"the database {path}"
         self._file = OpenedFile(path)
         self._engine = sqlite_engine(str(path))
-        self._writer = ThreadPoolExecutor(1, thread_name_prefix="sqlite-writer")
+        self._writer = _writer_of(path)
         self._reader = ThreadPoolExecutor(1, thread_name_prefix="sqlite-reader")
 
     async def run(self, work: Callable[[Connection], T], mode: Mode) -> T:
@@ -50,8 +65,8 @@ class SQLite:
 
     async def close(self) -> None:
         await asyncio.get_running_loop().run_in_executor(self._writer, self._engine.dispose)
-        self._writer.shutdown(wait=False)
         self._reader.shutdown(wait=False)
+        self._writer = self._reader  # refuses further work, and releases the shared thread
 
 
 class Inline:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import sqlite3
+import threading
 from collections.abc import AsyncIterator
 from contextlib import closing
 from pathlib import Path
@@ -74,3 +76,19 @@ async def test_a_damaged_database_is_refused_at_the_start_with_what_to_do(path: 
     with pytest.raises(StoreRefused, match=r"is damaged or no database .* put a backup in its place"):
         await store.migrate(shards=2)
     await store.close()
+
+
+async def test_the_stores_of_one_process_write_in_the_order_of_their_requests(tmp_path: Path) -> None:
+    url, order = f"sqlite:///{tmp_path / 'state.db'}", list[str]()
+    async with open_store(url) as busy, open_store(url) as other:
+        await busy.migrate(shards=1)
+        released = threading.Event()
+        names = ["busy", "other", *["busy"] * 20, "other", "busy"]
+        writes = [asyncio.ensure_future(busy.transact(lambda _: released.wait(30)))]
+        for name in names:
+            store = busy if name == "busy" else other
+            writes.append(asyncio.ensure_future(store.transact(lambda _, name=name: order.append(name))))
+        await other.read(lambda _: None)  # meanwhile, all writes have been requested
+        released.set()
+        await asyncio.gather(*writes)
+    assert order == names
