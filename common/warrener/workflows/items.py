@@ -104,10 +104,19 @@ def key_of(fields: Mapping[str, Json], n: int, item: Json, context: Mapping[str,
 
 def cut(items: Sequence[Json]) -> Iterator[Part]:
     """Cut items into the parts that are kept together."""
-    begin, texts, length = 0, list[str](), 0
-    for n, item in enumerate(items):
+    for begin in range(0, len(items), PART_ITEMS):
+        some = items[begin : begin + PART_ITEMS]
+        if len(text := compact(some)) <= PART_CHARACTERS:  # ten times as fast as encoding each item
+            yield begin, text
+        else:
+            yield from _cut_by_length(some, begin)
+
+
+def _cut_by_length(items: Sequence[Json], begin: int) -> Iterator[Part]:
+    texts, length = list[str](), 0
+    for n, item in enumerate(items, begin):
         text = compact(item)
-        if texts and (len(texts) == PART_ITEMS or length + len(text) > PART_CHARACTERS):
+        if texts and length + len(text) > PART_CHARACTERS:
             yield begin, f"[{','.join(texts)}]"
             begin, texts, length = n, [], 0
         texts.append(text)

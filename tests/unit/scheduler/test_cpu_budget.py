@@ -10,6 +10,7 @@ import json
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
+from itertools import count
 from typing import Any
 from unittest.mock import AsyncMock
 
@@ -17,13 +18,15 @@ import pytest
 
 from mill import Mill
 from rig import accept, at_once, call
+from warrener.cpu import CpuLimit
 from warrener.errors import InvalidWorkflow
 from warrener.ids import RunId
 from warrener.messages.hints import Wake
 from warrener.messages.submissions import RunRequest, Submit
 from warrener.runs import FINAL, RunState
 from warrener.workflows.definition import Definition
-from warrener.workflows.templates.filters import FILTERS
+from warrener.workflows.templates.filters import FILTERS, Budget, Effort, TemplateProblem
+from warrener.workflows.templates.templates import compile_expression
 from warrener_services.gateway import accepting
 from warrener_services.gateway.callers import HOLDER
 from warrener_services.scheduler.acts import store_news
@@ -174,6 +177,13 @@ def test_a_step_that_is_too_expensive_fails_its_task_and_pauses_its_owner(harnes
     assert harness.cpu_until_end(accept(harness, {"s": SWITCH}, "quick", owner="other")) == 0
     harness.cpu_until_end(run)
     assert harness.run(run).failed == 2
+
+
+@pytest.mark.parametrize("expression", ["[params.l, params.l]", "params.l == params.l"])
+def test_walking_through_one_large_value_is_interrupted(expression: str) -> None:
+    readings = count()
+    with CpuLimit(lambda: next(readings) / 2), pytest.raises(TemplateProblem, match="CPU time limit"):
+        compile_expression(expression).render({"params": {"l": [1] * 100_000}}, Budget(Effort()))
 
 
 def test_a_run_that_is_expensive_to_plan_is_planned_outside_of_the_tick(harness: Harness) -> None:

@@ -26,6 +26,7 @@ AN_ITEM = 50
 A_STEP = 300
 """The cost of computing a node of an expression, or of weighing a value. It counts as done, and uses up no bound."""
 MAX_VALUE_DEPTH = 64
+_VALUES_PER_POLL = 1_000
 _LONGEST_NUMBER = 40
 _MOST_DIGITS = 15
 
@@ -75,8 +76,10 @@ class Effort:
 
     def look(self, *values: Json) -> None:
         """Use up the cost of looking at some whole values."""
-        left = list(values)
+        left, visited = list(values), 0
         while left:
+            if not (visited := visited + 1) % _VALUES_PER_POLL:
+                check_cpu_limit()
             item = left.pop()
             self.done += A_STEP
             if isinstance(item, str):
@@ -111,8 +114,10 @@ class Budget:
 
 def weigh(value: Json, budget: Budget) -> None:
     """Take the weight of a JSON value from the budget; refuse values that are no JSON or too deep."""
-    left = [(value, 0)]
+    left, visited = [(value, 0)], 0
     while left:
+        if not (visited := visited + 1) % _VALUES_PER_POLL:
+            check_cpu_limit()
         item, depth = left.pop()
         budget.work.done += A_STEP
         if depth > MAX_VALUE_DEPTH:
