@@ -459,7 +459,7 @@ async def test_this_host_has_no_partition_to_choose(worker):
 )
 async def test_secret_in_a_file_name_does_not_reach_the_report(worker, script):
     worker.hide("db", "canary-of-the-database")
-    assignment = worker.assignment(f"mkdir o; {script}", env={"X": "secret://db"}, outputs=["o"])
+    assignment = worker.assignment(f"mkdir o; {script}", secrets={"X": "secret://db"}, outputs=["o"])
     work = Work(assignment, assignment.ref, 0.0, claimed=True)
     await Running(worker.performer).perform(work)
     assert "***" in work.ending.message
