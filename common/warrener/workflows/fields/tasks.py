@@ -189,7 +189,10 @@ class TaskReader:
         self.problems.extend(Problem((*path, name), says) for name, says in unsupported_fields(task, fields))
         if "timeout" not in fields:
             task = task.model_copy(update={"timeout": None})
-        return task if retries_whole_run(self.defaults, fields) else task.model_copy(update={"retry": Retry()})
+        # An update marks the field as written, and a written `retry` turns off the retries of the task's class.
+        if "retry" not in task.model_fields_set or retries_whole_run(self.defaults, fields):
+            return task
+        return task.model_copy(update={"retry": Retry()})
 
     def _is_misspelt(self, group: str) -> bool:
         """Tell whether a group resembles one of the workflow. Of very many, only the first ones are compared."""
