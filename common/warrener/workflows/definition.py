@@ -11,6 +11,7 @@ import json
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
+from datetime import UTC
 from functools import partial
 from typing import Any, Self, TypeVar
 
@@ -275,7 +276,7 @@ class Definition:
         return problems
 
     def _run_fields(self, run: RunFacts) -> dict[str, Json]:
-        moment = run.logical_time.isoformat() if run.logical_time else None
+        moment = run.logical_time.astimezone(UTC).isoformat() if run.logical_time else None
         return dict(zip(RUN_FIELDS, (run.id, moment, run.owner, self.name), strict=True))
 
 

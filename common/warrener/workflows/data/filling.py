@@ -19,6 +19,7 @@ from warrener.workflows.data.awaits import SELF, TEMPLATES, sort_of
 from warrener.workflows.templates.filters import Budget, Effort, as_text
 from warrener.workflows.templates.grammar import OPEN
 from warrener.workflows.templates.templates import Template, compile_expression, compile_template, truth
+from warrener.workflows.templates.times import zoned
 
 Context = Mapping[str, Json]
 _LONGEST = {"key": 200, "digest": 200}
@@ -116,7 +117,7 @@ def _steps(one: Json, run: RunRow, context: Context, budget: Budget) -> list[Con
     window = read_window(one["times"])
     begins, ends = window.interval(_time(run), zone)
     times = (begins + (ends - begins) // window.size * n for n in range(0, window.size, one["step"]))
-    return [{"time": time.astimezone(zone).isoformat()} for time in times]
+    return [{"time": zoned(time, zone)} for time in times]
 
 
 def product_of(one: Json, context: Context, budget: Budget, place: str) -> dict[str, Json]:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from warrener.cpu import cpu_limit_error
 from warrener.values.problems import show
+from warrener.values.zones import zone_of
 from warrener.workflows.templates import times
 
 if TYPE_CHECKING:
@@ -166,7 +167,7 @@ def _replace(budget: Budget, value: Json, old: Json, new: Json) -> str:
     return text.replace(what, instead)
 
 
-def _date(budget: Budget, value: Json, form: Json = "%Y-%m-%d") -> str:
+def _date(budget: Budget, value: Json, form: Json = "%Y-%m-%d", zone: Json = None) -> str:
     pattern = date_format(form)
     if value is None:
         how = "run.logical_time is null unless a schedule, or `warrener schedules trigger`, has started the run"
@@ -175,6 +176,14 @@ def _date(budget: Budget, value: Json, form: Json = "%Y-%m-%d") -> str:
         moment = datetime.fromisoformat(_worded(value, "date"))
     except ValueError:
         raise _unfit("date", "a date such as 2026-11-21", value) from None
+    if zone is not None:
+        try:
+            wanted = zone_of(_worded(zone, "date"))
+            moment = moment.astimezone(wanted) if moment.tzinfo else moment.replace(tzinfo=wanted)
+        except (ValueError, OverflowError) as problem:
+            raise TemplateProblem(f"the filter 'date': {problem}") from problem
+    elif isinstance(value, times.ZonedTime):
+        moment = moment.astimezone(value.zone)  # for %Z
     return budget.spend(moment.strftime(pattern))
 
 
@@ -291,7 +300,7 @@ FILTERS: dict[str, Filter] = {
     "trim": Filter("trim", range(1), lambda b, v: b.spend(_worded(v, "trim").strip())),
     "replace": Filter("replace(old, new)", range(2, 3), _replace),
     "basename": Filter("basename", range(1), lambda b, v: b.spend(_basename(v))),
-    "date": Filter("date or date('%Y-%m-%d')", range(2), _dates),
+    "date": Filter("date, date('%Y-%m-%d') or date('%Y-%m-%d', zone)", range(3), _dates),
     "shift": Filter("shift(-1, 'days') or shift(-1, 'days', zone)", range(2, 4), _of_times(times.shift)),
     "step": Filter("step(number, grid)", range(2, 3), _of_times(times.step)),
     "back_to": Filter("back_to(time, grid)", range(2, 3), _of_times(times.back_to)),

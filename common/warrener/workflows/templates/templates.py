@@ -91,7 +91,7 @@ class Template:
         """Yield the formats of the filter `date` that are written out."""
         for node in nodes.Output([*self.pieces]).find_all(nodes.Filter):
             if node.name == "date":
-                yield from (form.value for form in node.args if isinstance(form, nodes.Const))
+                yield from (form.value for form in node.args[:1] if isinstance(form, nodes.Const))
 
     def render(self, context: Mapping[str, Json], budget: Budget) -> Json:
         """Compute the value; raises TemplateProblem."""

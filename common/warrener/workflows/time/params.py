@@ -15,6 +15,7 @@ from warrener.workflows.secrets import secrets_set_by_data
 from warrener.workflows.templates.filters import Budget, Effort, TemplateProblem
 from warrener.workflows.templates.grammar import OPEN
 from warrener.workflows.templates.templates import References, compile_template, render, texts
+from warrener.workflows.templates.times import zoned
 
 _PLACE: Path = ("schedule", "params")
 _NAMES = ("logical", "previous", "next")
@@ -28,7 +29,7 @@ def params_at(schedule: Schedule, logical: datetime, work: Effort) -> dict[str, 
         return {}
     endless = schedule.timetable.within()
     moments = logical, endless.seek(logical, Direction.EARLIER), endless.seek(logical)
-    known = {name: one and one.astimezone(schedule.zone).isoformat() for name, one in zip(_NAMES, moments, strict=True)}
+    known = {name: one and zoned(one, schedule.zone) for name, one in zip(_NAMES, moments, strict=True)}
     problems: list[Problem] = []
     params: dict[str, Json] = render(schedule.params, known, Budget(work, _MOST_CHARACTERS), _PLACE, problems)
     if problems := problems or list(not_json(params, _PLACE)):

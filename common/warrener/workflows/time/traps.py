@@ -11,8 +11,15 @@ from warrener.values.problems import join
 from warrener.workflows.data.links import mentions
 from warrener.workflows.templates.templates import texts
 
-# A format with Z or %z names its zone, and misleads nobody.
-_DATE_IN_UTC = re.compile(r"\brun\.logical_time\s{0,20}\|\s{0,20}date\b(?!\([^)]{0,100}(?:Z|%z))")
+_DATE_IN_UTC = re.compile(
+    r"""
+    \brun\.logical_time \s{0,20}
+    (?: \| \s{0,20} shift \( [^(),]{0,100} , [^(),]{0,100} \) \s{0,20} ){0,5}  # without a zone, it stays in UTC
+    \| \s{0,20} date\b
+    (?! \( [^)]{0,100} (?: Z | %z | ['"] \s{0,20} , ) )  # a format with Z or %z names its zone, as does an argument
+    """,
+    re.VERBOSE,
+)
 
 
 def schedule_warnings(definition: Mapping[str, Json], schedule: Schedule) -> Iterator[str]:

@@ -52,6 +52,8 @@ def test_the_day_of_utc_is_warned_of_with_the_spelling_for_the_zone(office: Offi
         return office.deploy({**HOURLY, "zone": zone}, tasks={"a": task}).warnings
 
     assert warnings("run.logical_time | date", "UTC") == warnings("run.logical_time | date('%H:%MZ')") == []
+    assert warnings("run.logical_time | shift(-1, 'days') | date")
+    assert not warnings("run.logical_time | date('%d', 'Pacific/Auckland')")
     (warning,) = warnings("run.logical_time|date('%d')")
     assert "tasks.a.call.args.day" in warning
     assert warnings(warning.split("`")[3]) == []

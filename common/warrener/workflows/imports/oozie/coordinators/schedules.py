@@ -12,7 +12,14 @@ from warrener.rules.time.schedule import MOST_WAITING
 from warrener.values.json_text import Json
 from warrener.values.problems import printable
 from warrener.values.zones import YEARS, zone_of
-from warrener.workflows.imports.oozie.coordinators.scope import NOMINAL, PropertyScope, constant, unit_of, whole
+from warrener.workflows.imports.oozie.coordinators.scope import (
+    NOMINAL,
+    PropertyScope,
+    constant,
+    read_time,
+    unit_of,
+    whole,
+)
 from warrener.workflows.imports.oozie.document import Element
 from warrener.workflows.imports.oozie.expressions import Untranslatable
 from warrener.workflows.imports.verdicts import Answer
@@ -58,7 +65,7 @@ def grid_of(element: Element, anchor: str, scope: PropertyScope) -> dict[str, Js
     if whole(number) < 1:
         raise Untranslatable("a frequency is 1 or more")
     if function in ENDS_OF or element.attributes.get("end_of_duration", "NONE") != "NONE":
-        anchor = step(anchor, 1, beginnings(unit, zone))
+        anchor = read_time(step(anchor, 1, beginnings(unit, zone)))
     return {"every": whole(number), "unit": unit, "anchor": anchor, "zone": zone}
 
 

@@ -18,7 +18,7 @@ from warrener.workflows.templates.filters import Budget, Effort, as_text
 from warrener.workflows.templates.templates import compile_expression
 
 NOMINAL = "run.logical_time"
-AS_OOZIE = "date('%Y-%m-%dT%H:%MZ')"
+AS_OOZIE = "date('%Y-%m-%dT%H:%MZ', 'UTC')"
 UNITS = {"MINUTE": "minutes", "HOUR": "hours", "DAY": "days", "WEEK": "weeks", "MONTH": "months", "YEAR": "years"}
 Functions = Callable[[str, list[str]], str | None]
 """Turns the name of a function and the expressions of its arguments into an expression; None if it is unknown."""
@@ -167,4 +167,4 @@ def _date_filter(form: str) -> str:
 
 def date_with(form: str) -> str:
     """Return the filter `date`. Oozie allows a format without any part of a time, which has to be computed here."""
-    return f"date({quoted(form)})" if "%" in form else f"date({quoted(form)} | string)"
+    return f"date({quoted(form)}, 'UTC')" if "%" in form else f"date({quoted(form)} | string, 'UTC')"
