@@ -40,6 +40,7 @@ from warrener.workflows.fields.inheritance import inner_definition
 from warrener.workflows.fields.params import Param, fill_params
 from warrener.workflows.fields.policy import Policy
 from warrener.workflows.fields.task_fields import WrittenTask, family_of
+from warrener.workflows.fields.unrendered import unrendered_templates
 from warrener.workflows.graph.aftermath import cached_with_cleanup, with_aftermath
 from warrener.workflows.graph.branches import Edges, ways_of, wrong_closing
 from warrener.workflows.graph.edges import AskedNames, asked_by, circle_among, edges_of, template_texts
@@ -192,6 +193,7 @@ class Definition:
         tasks = _parse_tasks(workflow, problems, children, inner if isinstance(inner, dict) else ()) if workflow else ()
         if not accepted:
             problems.extend(constant_date_formats(definition))
+            problems.extend(() if problems or workflow is None else unrendered_templates(definition))
             try_fixed(tasks, work, problems)
             _check_starts(definition, None if told else workflow, problems, is_inner=known is not None)
         problems.extend(_inner_concurrency(children))
@@ -494,7 +496,9 @@ def _parsed(
         )
     found = None
     if each is not None:
-        found = ForEach({"as": each.name, **each.model_dump(by_alias=True, exclude_defaults=True)}, asked.items)
+        written = each.model_dump(by_alias=True, exclude_defaults=True)
+        templated = {"templated": True} if each.lists_with_templates else {}
+        found = ForEach({"as": each.name, **written, **templated}, asked.items)
     repeat = None if task.repeat is None else task.repeat.packed()
     return ParsedTask(plan, asks, constant and not _has_templates(task), task.when, named, found, repeat, data)
 

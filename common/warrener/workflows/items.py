@@ -8,9 +8,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from warrener.values.json_text import Json, compact
-from warrener.values.problems import show
+from warrener.values.problems import Problem, join, show
 from warrener.workflows.templates.filters import AN_ITEM, Budget, Effort, TemplateProblem, as_text
-from warrener.workflows.templates.templates import compile_expression
+from warrener.workflows.templates.templates import compile_expression, render
 
 MOST_KEYS = 20_000
 """With a key of its own, a map has at most so many items: all keys are compared before the first item begins."""
@@ -21,7 +21,7 @@ _A_COMPARED = 10
 """The cost of comparing a combination with a character of `exclude`, in characters that are looked through."""
 MAX_ITEMS_CHARACTERS = 64 * 1024 * 1024
 """How long the items of one map are together."""
-SOURCES = frozenset({"over", "matrix", "include", "exclude", "batch", "max_items"})
+SOURCES = frozenset({"over", "matrix", "include", "exclude", "literal", "templated", "batch", "max_items"})
 """The fields of `for_each` that matter only until the items are found."""
 
 Part = tuple[int, str]
@@ -30,6 +30,8 @@ Part = tuple[int, str]
 
 def items_of(fields: Mapping[str, Json], context: Mapping[str, Json], budget: Budget) -> list[Json]:
     """Return the items that the fields of `for_each` name; raises TemplateProblem, also for equal keys."""
+    if fields.get("templated"):  # only lists that an author wrote have this mark, never data
+        fields = {**fields, **_rendered_lists(fields, context, budget)}
     items = _combined(fields, context, budget) if "matrix" in fields else _listed(fields["over"], context, budget)
     if size := fields.get("batch"):
         items = [items[n : n + size] for n in range(0, len(items), size)]
@@ -39,6 +41,21 @@ def items_of(fields: Mapping[str, Json], context: Mapping[str, Json], budget: Bu
     if "key" in fields:
         _compare_keys(fields, items, context, budget.work)
     return items
+
+
+def _rendered_lists(fields: Mapping[str, Json], context: Mapping[str, Json], budget: Budget) -> dict[str, Json]:
+    """Render the templates in the written lists. Text in place of a list is an expression, and is left for later."""
+    problems: list[Problem] = []
+
+    def one(value: Json, *path: str) -> Json:
+        return value if isinstance(value, str) else render(value, context, budget, path, problems)
+
+    found = {name: one(fields[name], name) for name in ("over", "include", "exclude") if name in fields}
+    if "matrix" in fields:
+        found["matrix"] = {name: one(values, "matrix", name) for name, values in fields["matrix"].items()}
+    if problems:
+        raise TemplateProblem(f"{join(problems[0].path)}: {problems[0].says}")
+    return found
 
 
 def _listed(over: Json, context: Mapping[str, Json], budget: Budget) -> list[Json]:

@@ -599,6 +599,10 @@ _DEFS: Schema = {
             },
             "as": _text("The name of the item in expressions and templates; item unless said."),
             "key": _text("An expression of the item that names its task; its place in the list unless said."),
+            "literal": {
+                "type": "boolean", "default": False,
+                "description": "Whether the listed items are data, in which templates are not rendered.",
+            },
             "batch": {"type": "integer", "minimum": 1, "description": "So many items go together, as a list."},
             "max_items": {
                 "type": "integer", "minimum": 1, "maximum": 1_000_000, "default": 1_000,

@@ -8,10 +8,10 @@ from typing import Annotated, Any, Literal
 from pydantic import AfterValidator, Field, TypeAdapter, ValidationError
 
 from warrener.rules.maps import MOST_ITEMS
-from warrener.values.json_text import Json
+from warrener.values.json_text import Json, compact
 from warrener.values.problems import Path, Problem
 from warrener.workflows.fields.checks import check_fields, without_not_built
-from warrener.workflows.sections import UNRENDERED, RelativePath
+from warrener.workflows.sections import OPEN, UNRENDERED, RelativePath
 from warrener.workflows.written import Written
 
 _PATH = TypeAdapter(RelativePath)
@@ -36,6 +36,8 @@ class ForEachFields(Written):
 
     over: Any = None
     """The items: a list, or an expression that gives one."""
+    literal: bool = Field(default=False, strict=True)
+    """Whether the listed items are data, in which `{{` is plain text. The lines of a file always are."""
     lines: str | None = None
     """A file whose lines are the items. `attached` has replaced a file beside the workflow by them."""
     json_lines: str | None = None
@@ -55,6 +57,16 @@ class ForEachFields(Written):
     max_parallel: int | None = Field(default=None, ge=1, le=MOST_ITEMS, strict=True)
     tolerate: Annotated[int | str, AfterValidator(_tolerance)] = 0
     on_failure: Literal["wait", "fail_fast"] = "wait"
+
+    @property
+    def lists_with_templates(self) -> dict[str, Json]:
+        """The written lists of items that contain templates, by their fields."""
+        written = {} if self.literal else {
+            "over": () if isinstance(self.over, str) else self.over,
+            "matrix": {name: values for name, values in self.matrix.items() if not isinstance(values, str)},
+            "include": self.include, "exclude": self.exclude,
+        }  # fmt: skip
+        return {field: value for field, value in written.items() if OPEN in compact(value)}
 
     @property
     def files(self) -> dict[str, str]:

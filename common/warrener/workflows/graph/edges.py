@@ -61,6 +61,8 @@ def asked_by(
     sources = [((*place, "over"), each.over), *(((*place, "matrix", name), one) for name, one in each.matrix.items())]
     items: list[_Text] = [(path, text, compile_expression) for path, text in sources if isinstance(text, str)]
     items += [((*place, field), file, compile_template) for field, file in each.files.items()]
+    listed = texts(each.lists_with_templates, place)
+    items += [(path, text, compile_template) for path, text in listed if "{{" in text]
     return AskedNames(found, _names_in(items, workflow, numbers, problems))
 
 

@@ -15,8 +15,9 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from warrener.files.folder import Folder, Unreadable
-from warrener.values.json_text import Json
+from warrener.values.json_text import Json, compact
 from warrener.values.problems import Path, Problem
+from warrener.workflows.templates.grammar import OPEN
 
 LISTS = ("lines", "json_lines")
 """The fields of `for_each` that name a file."""
@@ -63,7 +64,8 @@ def _lists(tasks: Any, folder: Folder, problems: list[Problem]) -> Iterator[tupl
             continue
         items = list(_items(folder, each[kind], kind, ("tasks", name, "for_each", kind), problems))
         rest: Mapping[str, Json] = {field: value for field, value in each.items() if field != kind}
-        yield name, {**task, "for_each": {**rest, "over": items}}
+        literal = {"literal": True} if OPEN in compact(items) else {}
+        yield name, {**task, "for_each": {**rest, "over": items, **literal}}
 
 
 def _items(folder: Folder, file: str, kind: str, path: Path, problems: list[Problem]) -> Iterator[Json]:

@@ -11,7 +11,7 @@ with templates every line end becomes a line feed.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -44,6 +44,8 @@ RUN_FIELDS = ("id", "logical_time", "owner", "workflow")
 _BLOCK = re.compile(
     r"\{%[-+]?\s*(?:for|if|elif|else|set|macro|block|include|import|from|extends|raw|call|with|end\w+)\b"
 )
+_BRACES = re.compile(r"\{\{(?:[^{}]|\{[^{}]*+\})*+\}\}")
+_NAME = re.compile(r"(?<![\w.$])(\w++)([.\[]?)")
 _HYPHEN = re.compile(r"\btasks\.(\w+-[\w-]+)")
 
 
@@ -114,6 +116,8 @@ def compile_template(text: str) -> Template:
 
 def compile_expression(text: str) -> Template:
     """Parse a bare expression; `{{ … }}` around the whole means the same. Raises TemplateProblem."""
+    if not text.lstrip().startswith(OPEN) and (found := template_in(text)):
+        raise TemplateProblem(f"{show(found)} is not rendered within an expression; leave out the braces and quotes")
     whole = text if text.lstrip().startswith(OPEN) else f"{{{{ {text} }}}}"
     template = compile_template(whole.strip())
     if len(template.pieces) != 1 or isinstance(template.pieces[0], str):
@@ -145,6 +149,18 @@ def _compile(text: str) -> Template:
 
 _compiled = Recent(_compile, characters=256 * 1024)
 """Parsed, a template takes up to sixty times its length."""
+
+
+def template_in(text: str, names: Collection[str] = ()) -> str | None:
+    """Find a template of this language in a text that is not rendered.
+
+    Other programs use double braces too, so only those count that use `params`, `tasks`, `run`, or one of `names`.
+    """
+    for braces in _BRACES.finditer(text):
+        for name, lookup in _NAME.findall(braces[0]):
+            if name in names or (lookup and name in ("params", "tasks", "run")):
+                return braces[0]
+    return None
 
 
 def refused_block(text: str) -> str | None:
