@@ -199,6 +199,8 @@ class GatheringRow(NamedTuple):
     size: int
     at: datetime
     due_at: datetime | None
+    superseded: str = "[]"
+    """The earlier values of `offsets` as a JSON list, oldest first. They take over if a version is retracted."""
 
 
 class WaitRow(NamedTuple):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections import Counter
 from typing import Any
 
 import pytest
@@ -78,6 +79,20 @@ def test_latest_takes_only_the_newest_once_its_run_has_ended(mill: Mill) -> None
     mill.end()
     mill.later()
     assert (taken(mill), outcomes(mill)) == (["a/1", "a/4"], ["taken", "superseded", "superseded", "taken"])
+
+
+@pytest.mark.parametrize("rule", [{"consume": "latest"}, {"debounce": {"wait": 30, "max_wait": 60}}])
+@pytest.mark.parametrize(("retracted", "runs"), [("4", ["a/3"]), ("34", ["a/2"]), ("234", [])])
+def test_the_newest_usable_version_replaces_a_retracted_one(mill: Mill, rule: Any, retracted: str, runs: Any) -> None:
+    triggered(mill, datasets="a", **rule)
+    announce(mill, "a/1", apart_s=31)
+    announce(mill, "a/2", "a/3", "a/4")
+    for partition in retracted:
+        mill.client.retract(f"a/{partition}")
+    mill.end()
+    mill.later(seconds=31)
+    assert taken(mill) == ["a/1", *runs]
+    assert +Counter(mill.client.consumers("trigger")[0].counts) == Counter(outcomes(mill))
 
 
 def test_a_throttle_delays_and_drops_nothing(mill: Mill) -> None:

@@ -24,6 +24,8 @@ from warrener.workflows.data.consumers import quorum_of
 
 AT_ONCE = 500
 _QUORUM, _LATEST = "quorum:", "latest"
+_MAX_FALLBACKS = 100
+"""How many superseded announcements are remembered, in case the newer ones are retracted."""
 _LONGEST_BATCH = 256 * 1024
 _COST_A_BYTE = 400
 """A batch is read again within one turn, so an entry with costly expressions counts as a long one."""
@@ -46,6 +48,8 @@ class Consumption:
         self._uptakes: dict[int, UptakeRow] = {}
         self._firsts: dict[str | None, UptakeRow] = {}
         """The last event of each key that was no double."""
+        self._revived = 0
+        """How many entries that an earlier turn counted as superseded get another outcome in this one."""
         self._blocked, self._again_at = "", journal.now
 
     def go_on(self) -> None:
@@ -57,6 +61,8 @@ class Consumption:
         journal.rows.uptakes.put(*self._uptakes.values())
         counts = Counter(json.loads(self._row.counts))
         counts.update(one.outcome for one in self._uptakes.values() if one.outcome not in (Uptake.HELD, Uptake.DEAD))
+        if self._revived:
+            counts[Uptake.SUPERSEDED] -= self._revived
         journal.rows.consumers.put(
             self._row._replace(
                 offset=self._offset, due_at=due_at if is_done else self._again_at, blocked=self._blocked,
@@ -179,10 +185,14 @@ class Consumption:
         row = held.get(key)
         first_at = at if row is None else row.at
         if not batch:
-            if not self._supersedes(some, self._sound(offsets_of(row))):
+            before = self._sound(offsets_of(row))
+            if not self._supersedes(some, before):
                 return
+            superseded = json.loads(row.superseded) if row is not None else []
+            if before and "datasets" in self._rule:
+                superseded = [*superseded, _offsets(before)][-_MAX_FALLBACKS:]
             ends = (at + debounce["wait"] * SECOND, first_at + debounce["max_wait"] * SECOND) if debounce else ()
-            held.hold(key, _offsets(some), first_at, min(ends, default=None))
+            held.hold(key, _offsets(some), first_at, min(ends, default=None), superseded=superseded)
             return
         offsets, size = (
             offsets_of(row) + _offsets(some),
@@ -205,13 +215,23 @@ class Consumption:
             self._decide(taken, Uptake.INCOMPLETE, f"only {_datasets_of(taken)} of its data sets came within the wait")
         elif is_quorum:
             self._gather(taken, row.due_at or row.at)
-        elif taken := self._complete(taken):
+        elif taken := self._complete(taken) or self._fall_back(row):
             try:
                 self._decide(taken, Uptake.TAKEN, run=self._effects.apply(taken))
                 self._count("throttle", self._journal.now)
             except (TaskFailed, InvalidWorkflow) as error:
                 self._decide(taken, Uptake.DEAD, str(error))
         return True
+
+    def _fall_back(self, row: GatheringRow) -> list[ReadEntry]:
+        """Return the newest superseded announcements that are still usable, in place of retracted or blocked ones."""
+        for offsets in reversed(json.loads(row.superseded)):
+            self._revived += sum(offset not in self._uptakes for offset in offsets)
+            usable = self._sound(offsets)
+            self._decide(usable, Uptake.HELD)
+            if taken := self._complete(usable):
+                return taken
+        return []
 
     def _complete(self, some: list[ReadEntry]) -> list[ReadEntry]:
         """Return the entries whose keys still have enough data sets; after a retraction, the others wait again."""

@@ -37,8 +37,17 @@ class Gatherings:
             self._known[key] = self._stored[key] = self._rows.one((self._consumer, key))
         return self._known[key]
 
-    def hold(self, key: str, offsets: Sequence[int], at: datetime, due_at: datetime | None, size: int = 0) -> None:
-        self._known[key] = GatheringRow(self._consumer, key, compact(offsets), size, at, due_at)
+    def hold(
+        self,
+        key: str,
+        offsets: Sequence[int],
+        at: datetime,
+        due_at: datetime | None,
+        size: int = 0,
+        *,
+        superseded: Sequence[Sequence[int]] = (),
+    ) -> None:
+        self._known[key] = GatheringRow(self._consumer, key, compact(offsets), size, at, due_at, compact(superseded))
         if due_at is not None:
             heappush(self._due, (due_at, key))
 

@@ -845,6 +845,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("size", sa.BigInteger, nullable=False),
         sa.Column("at", sa.BigInteger, nullable=False),
         sa.Column("due_at", sa.BigInteger),
+        sa.Column("superseded", sa.Text, nullable=False),
         sa.PrimaryKeyConstraint("consumer", "key"),
     )
     _create_partial_index("gatherings_consumer_due_at", "gatherings", ["consumer", "due_at"], '"due_at" IS NOT NULL')
