@@ -16,9 +16,12 @@ from warrener.files.folder import Folder
 from warrener.workflows.definition import Definition
 from warrener.workflows.fields.task_fields import TaskFields
 from warrener.workflows.fields.workflow import WorkflowTop
+from warrener.workflows.planning import RunFacts
 from warrener.workflows.reading.attachments import attached
 from warrener.workflows.sections import JobSection
+from warrener.workflows.templates.filters import Effort
 
+RUN = RunFacts(id="run", owner="me")
 TEMPLATE = "{{ params.undeclared }}"
 JOB = {
     "argv": ["a"], "env": {"A": "a"}, "environment": "build", "files": {"f": "a"}, "inputs": ["i"], "outputs": ["o"],
@@ -46,7 +49,7 @@ TASKS: dict[str, Any] = {
         produces=[{"dataset": "e/a", "digest": "a", "uri": "a", "checks": {"c": "true"}, "warn": {"w": "true"}}],
     ),
     "list": call(for_each=["a", {"a": "a"}]),
-    "matrix": call(for_each={"matrix": {"a": ["a"]}, "include": [{"a": "b"}], "exclude": [{"a": "c"}], "key": "item.a"}),
+    "matrix": call(for_each={"matrix": {"a": ["a"]}, "include": [{"a": "b"}], "exclude": [{"a": "c"}], "key": "item"}),
     "file": call(for_each={"lines": "a", "made_by": "job", "as": "line", "tolerate": "5%", "on_failure": "wait"}),
     "by-value": {"switch": {"on": "params.p", "cases": {"a": "one"}, "default": "two"}},
     "by-rule": {"switch": {"cases": {"params.p == 'a'": "one"}}},
@@ -97,15 +100,17 @@ def test_the_sample_has_every_field_that_takes_text() -> None:
 
 def test_a_template_is_compiled_or_rejected_in_every_field() -> None:
     """The template names an unknown parameter, so a definition passes only if nothing has looked at the template."""
-    Definition.parse(EVERYTHING)
+    Definition.parse(EVERYTHING).plan({}, run=RUN)
     unnoticed = []
     for place, definition in with_a_template(EVERYTHING):
         try:
-            Definition.parse(definition)
+            parsed = Definition.parse(definition)
+            parsed.plan({}, run=RUN)
+            parsed.key_of({}, RUN, Effort())
             unnoticed.append(place)
         except InvalidWorkflow:
             continue
-    assert unnoticed == []
+    assert not unnoticed, "; ".join(unnoticed)
 
 
 def test_the_problem_names_its_place_and_braces_of_other_programs_pass() -> None:
