@@ -6,10 +6,10 @@ import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import timedelta
-from functools import cache
+from functools import cache, partial
 from itertools import chain
 from operator import itemgetter
-from typing import Any
+from typing import Any, NamedTuple
 
 from warrener.client.views.fleet import LimitView
 from warrener.client.views.scheduling import PlannedTask, PlanView
@@ -40,33 +40,42 @@ _OUTSIDE = {
 def plan_view(outlook: Outlook, definition: Definition, plan: Plan, run: RunRow, warnings: Sequence[str]) -> PlanView:
     """Show how a run would go."""
     lengths_s = [_length_s(task, outlook.means_s(plan.name)) for task in plan.tasks]
+    spans = _spans(outlook, definition, plan, lengths_s)
     shown, limits = plan.tasks[:_SHOWN], {one.name: one for one in limit_views(outlook.tx)}
     placed = [_placed(outlook, task, run, lengths_s[task.n]) for task in shown]
     hindrances = [[*_hindrances(outlook, task, run, limits), *_outside(task, "awaits")] for task in shown]
     stopped = {task.n for task in shown if hindrances[task.n] or placed[task.n].get("best") == ""}
     # The longest path from the beginning is the upward rank of the reversed graph.
     graph = successors_of([task.needs for task in plan.tasks])
-    ends_s = upward_ranks(graph, [math.inf if n in stopped else seconds for n, seconds in enumerate(lengths_s)])
+    ends_s = upward_ranks(graph, [math.inf if n in stopped else one.added_s for n, one in enumerate(spans)])
     within: Callable[[str], int] = cache(
         lambda name: max(_attempts(task, within) for task in definition.children[name].written)
     )
     tasks = [
         PlannedTask(
             name=task.name, task_class=task.policy.task_class, priority=task.priority, limits=_limits(task),
-            start_s=None if task.n in stopped else _known(max([ends_s[n] for n in task.needs], default=0.0)),
+            start_s=None if task.n in stopped else _known(_start_s(task, spans, ends_s)),
             end_s=_known(ends_s[task.n]), attempts=_attempts(task, within), **placed[task.n],
         )
         for task in shown
     ]  # fmt: skip
+    # A task of unknown length takes no time here, so the result is still a lower bound.
+    path_s = max(upward_ranks(graph, [_known(one.added_s) or 0.0 for one in spans]))
+    bounds = _bounds(outlook, plan, [_known(seconds) or 0.0 for seconds in lengths_s])
+    path = [(path_s, "its longest path")]
+    # The path through a map can be as long as the bound that makes its items wait, which explains more.
+    has_waves = any(one.tail_s for one in spans)
+    seconds, reason = max([*bounds, *path] if has_waves else [*path, *bounds], key=itemgetter(0))
+    bound = f"It takes at least {span(timedelta(seconds=min(seconds, 1e12)))}, because of {reason}."
     if unknown := [task.name for task in plan.tasks if lengths_s[task.n] == math.inf]:
-        bound = f"Its time is unknown: there is neither `expect` nor a history for {listed(unknown)}."
-    else:
-        seconds, reason = max(
-            [(max(upward_ranks(graph, lengths_s)), "its longest path"), *_bounds(outlook, plan, lengths_s)],
-            key=itemgetter(0),
-        )
-        bound = f"It takes at least {span(timedelta(seconds=min(seconds, 1e12)))}, because of {reason}."
+        lacking = f"Its time is unknown: there is neither `expect` nor a history for {listed(unknown)}."
+        bound = f"{lacking} {bound}" if seconds else lacking
     others = [says for task in shown for says in _outside(task, "cache", "defer")]
+    others += [
+        f"{task.name} counts as one item, because its list is not known before the run"
+        for task in shown
+        if (each := _for_each(task)) and not each.keys() & {"size", "of"}
+    ]
     told = list(dict.fromkeys((*warnings, *chain(*hindrances), *others, *_warnings(outlook, plan, run))))[:_SHOWN]
     return PlanView(workflow=plan.name, tasks=tasks, left_out=len(plan.tasks) - len(tasks), bound=bound, warnings=told)
 
@@ -81,6 +90,61 @@ def _length_s(task: TaskPlan, means_s: Mapping[str, float]) -> float:
     if task.policy.expect_s is not None:
         return task.policy.expect_s
     return 0.0 if task.kind is Kind.SWITCH else means_s.get(task.name, math.inf)
+
+
+class _Span(NamedTuple):
+    """The time of a task with all of its items.
+
+    Attributes:
+        added_s: How long after the end of its dependencies it ends.
+        tail_s: How long before its end its first item ends. A map that follows it item by item can start then.
+    """
+
+    added_s: float
+    tail_s: float = 0.0
+
+
+def _spans(outlook: Outlook, definition: Definition, plan: Plan, lengths_s: Sequence[float]) -> list[_Span]:
+    """Compute the span of each task. A map runs its items in waves, as many at once as its bounds allow."""
+    slots = cache(partial(_slots, outlook))
+    limits = {row.name: row for row in outlook.tx.limits.all()}
+    spans = [_Span(seconds) for seconds in lengths_s]
+    maps = [task for task in plan.tasks if _for_each(task) and math.isfinite(lengths_s[task.n])]
+    # In a chain, the followed map has to come first, and it has the longer path behind it.
+    ranks = upward_ranks([task.needs for task in plan.tasks], [1.0] * len(plan.tasks))
+    for task in sorted(maps, key=lambda task: -ranks[task.n]):
+        each, item_s = _for_each(task), lengths_s[task.n]
+        bounds = [each.get("max_parallel"), *map(definition.groups.get, task.policy.groups)]
+        if task.kind not in WITHOUT_WORKERS:
+            bounds.append(slots(lane_in(task.lane)) // task.weight)
+        for name, weight, _ in uses_of(limits_in(task.lane)):
+            bounds.append((row.most or 0) // weight if (row := entry_of(name, limits)) is not None else None)
+        size = _size(plan, task)
+        waves = math.ceil(size / min(filter(None, bounds), default=size or 1))
+        head_start_s = spans[each["of"]].tail_s if "of" in each else 0.0
+        added_s = max(item_s, waves * item_s - head_start_s)
+        spans[task.n] = _Span(added_s, head_start_s + added_s - item_s) if size else _Span(0.0)
+    return spans
+
+
+def _start_s(task: TaskPlan, spans: Sequence[_Span], ends_s: Sequence[float]) -> float:
+    followed = _for_each(task).get("of")
+    return max((ends_s[n] - (spans[n].tail_s if n == followed else 0.0) for n in task.needs), default=0.0)
+
+
+def _for_each(task: TaskPlan) -> Mapping[str, Any]:
+    each: Mapping[str, Any] = task.section.get("for_each", {})
+    return each
+
+
+def _size(plan: Plan, task: TaskPlan) -> int:
+    """Return how many times a task runs; 1 if that is not known yet."""
+    each = _for_each(task)
+    return int((_for_each(plan.tasks[each["first"]]) if "first" in each else each).get("size", 1))
+
+
+def _slots(outlook: Outlook, lane: Lane) -> int:
+    return sum(one.whole.slots for one in outlook.places(lane) if outlook.by_name[one.worker].state == "up")
 
 
 def _limits(task: TaskPlan) -> str:
@@ -118,13 +182,13 @@ def _bounds(outlook: Outlook, plan: Plan, lengths_s: Sequence[float]) -> Iterato
     """Yield the least times of a run by the slots of each lane, and by each limit and rate."""
     work, taken, starts = defaultdict[Lane, float](float), defaultdict[str, float](float), Counter[str]()
     for task in plan.tasks:
-        items = task.section.get("for_each", {}).get("size", 1)
+        items = _size(plan, task)
         work[lane_in(task.lane)] += items * task.weight * lengths_s[task.n]
         for name, weight, _ in uses_of(limits_in(task.lane)):
             taken[name] += items * weight * lengths_s[task.n]
             starts[name] += items
     for lane, slot_s in work.items():
-        if slots := sum(one.whole.slots for one in outlook.places(lane) if outlook.by_name[one.worker].state == "up"):
+        if slots := _slots(outlook, lane):
             yield slot_s / slots, f"the {slots:,} slot{'s' * (slots > 1)} of {lane}"
     rows = {row.name: row for row in outlook.tx.limits.all()}
     for name, seconds in taken.items():
