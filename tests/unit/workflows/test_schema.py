@@ -184,7 +184,7 @@ DEFS = SCHEMA["$defs"]
         (DEFS["param"]["anyOf"][1], fields(Param)),
         (DEFS["env"], fields(EnvSection)),
         (DEFS["stage"]["items"], fields(StageItem)),
-        (DEFS["job"], fields(JobSection) - {"setup", "code"} | {"shell"}),
+        (DEFS["job"], fields(JobSection) - {"setup", "code", "secrets"} | {"shell"}),
         (DEFS["job"]["properties"]["before"], fields(BeforeSection) | {"shell"}),
         (DEFS["job"]["properties"]["after"], fields(AfterSection) | {"shell"}),
         (DEFS["retry"]["anyOf"][1]["properties"]["grow"], fields(Grow)),
