@@ -49,7 +49,7 @@ from warrener.stores.tables import (
     usage,
 )
 from warrener.stores.tables import shards as all_shards
-from warrener.workflows.fields.policy import policy_of
+from warrener.workflows.fields.policy import MAP_GROUP_SUFFIX, policy_of
 
 _NAMES = tuple(field.name for field in fields(TaskRow) if field.init)
 _COLUMNS = tuple(tasks.c[name] for name in _NAMES)
@@ -325,7 +325,7 @@ def _groups_in(policy: str | None) -> Collection[str]:
         said = policy_of(policy or "{}")
     except ValueError:
         return ()
-    return (*said.groups, said.group or "")
+    return (*(group for group in said.groups if not group.endswith(MAP_GROUP_SUFFIX)), said.group or "")
 
 
 def _light() -> Select[Any]:

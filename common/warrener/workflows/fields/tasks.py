@@ -23,7 +23,7 @@ from warrener.workflows.fields.for_each import ForEachFields, read_for_each
 from warrener.workflows.fields.inheritance import Inherited, retries_whole_run, unsupported_fields, with_defaults
 from warrener.workflows.fields.needs import Needed, read_needs
 from warrener.workflows.fields.params import read_params
-from warrener.workflows.fields.policy import Policy
+from warrener.workflows.fields.policy import MAP_GROUP_SUFFIX, Policy
 from warrener.workflows.fields.task_fields import Defaults, TaskFields, WrittenTask
 from warrener.workflows.fields.task_sections import SectionReader
 from warrener.workflows.templates.filters import check_cpu_limit
@@ -59,6 +59,8 @@ class TaskReader:
     """The tasks that begin once all others have ended."""
     groups: Mapping[str, int] = field(default_factory=dict)
     """The groups of the workflow; "" has every task."""
+    map_groups: dict[str, int] = field(default_factory=dict, init=False)
+    """The implicit groups of the maps with `max_parallel` that were read so far, with their bounds."""
     inherited: Inherited = field(default_factory=Inherited)
     _right: dict[str, WrittenTask] = field(default_factory=dict)
     """Tasks that passed their checks, by their text without needs: large workflows repeat themselves."""
@@ -85,7 +87,7 @@ class TaskReader:
             like = self._task(name, raw, path)
             if like is None:
                 return WrittenTask(name, Kind.CALL, lanes.Lane(""), {}, needs)
-            if len(self.problems) == before:
+            if len(self.problems) == before and name + MAP_GROUP_SUFFIX not in self.map_groups:  # that group is its own
                 self._right[says] = like
         if like.policy.recovers and all(need.condition not in _FAILURES for need in needs):
             says = "recovers: it follows no failure; name the task in needs: [{task: …, on: failed}]"
@@ -170,12 +172,15 @@ class TaskReader:
             says = f"there is no group '{task.group[:80]}' in groups:"
             self.problems.append(Problem((*path, "group"), says, task.group, self.groups))
         groups = tuple(group for group in ("", task.group) if group in self.groups)
+        each = None if task.for_each is None else read_for_each(task.for_each, (*path, "for_each"), self.problems)
+        if each is not None and each.max_parallel is not None:
+            self.map_groups[name + MAP_GROUP_SUFFIX] = each.max_parallel
+            groups += (name + MAP_GROUP_SUFFIX,)
         more = {"groups": groups, "group": None if task.group in groups else task.group, "dispatched": bool(data)}
         policy = _policy(task, section, closes=closes).model_copy(
             update=more | {"outer_workflows": self.inherited.workflows}
         )
         when = None if task.when is True else str(task.when).lower() if task.when is False else task.when
-        each = None if task.for_each is None else read_for_each(task.for_each, (*path, "for_each"), self.problems)
         self.problems.extend(Problem((*path, field), says) for field, says in _clashes(task, kind, closes=closes))
         named = None if task.cleanup is None else task.cleanup.of
         return WrittenTask(

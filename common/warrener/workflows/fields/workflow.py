@@ -156,6 +156,7 @@ def read(definition: Mapping[str, Json], problems: list[Problem]) -> WrittenWork
         says = f"its tasks stand in more than {MAX_LINES:,} lines: let more share limits, requires, site and app"
         problems.append(Problem(("tasks",), says))
     on_failure = None if header.on_failure == "continue" else header.on_failure
+    groups = groups | reader.map_groups
     return WrittenWorkflow(
         header.workflow, header.version, params, tasks, header.closing, on_failure, groups, header.concurrency
     )

@@ -24,7 +24,7 @@ from warrener.store.maps import MapRow
 from warrener.store.runs import RunRow
 from warrener.store.tasks import AttemptRow, TaskRow
 from warrener.values.json_text import Json
-from warrener.workflows.fields.policy import is_said, policy_of
+from warrener.workflows.fields.policy import MAP_GROUP_SUFFIX, is_said, policy_of
 from warrener.workflows.packed import asked_of
 from warrener.workflows.throttles import Throttle, is_going
 
@@ -185,6 +185,8 @@ def _full(task: TaskRow, run: RunRow, around: Around) -> str:
         return ""
     most = _bounds(run)[group]
     bound = f"its group {short(group)} has `max: {most}`" if group else f"its run has `max_parallel: {most}`"
+    if group.endswith(MAP_GROUP_SUFFIX):
+        bound = f"its `for_each` has `max_parallel: {most}`"
     return f"{bound}, taken by {_standing(around.full[group])}"
 
 

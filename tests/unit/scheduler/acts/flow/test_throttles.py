@@ -130,3 +130,24 @@ def test_of_very_many_unknown_groups_only_some_are_taken_for_misspelt(monkeypatc
     tasks = {f"a{n}": call(group=f"other-{n}") for n in range(100)}
     Definition.parse({"workflow": "w", "tasks": tasks, "groups": {"few": {"max": 2}}})
     assert compared == [f"other-{n}" for n in range(10)]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_max_parallel_of_each_map_also_bounds_items_that_run_again(rig: Rig, caller: Hand, restarts: bool) -> None:
+    bounded = call(for_each={"over": [1, 2, 3], "max_parallel": 1})
+    run = submit(rig, {"a": bounded, "b": bounded})
+
+    def finish_items(outcome: Outcome, **report: Any) -> None:
+        for _ in range(3):
+            rig.wait(seconds=1)
+            assert (len(going(rig, run, "a")), len(going(rig, run, "b"))) == (1, 1)
+            if restarts:
+                rig.crash()
+                rig.hire(caller)
+            rig.deliver(*(caller.report(rig.take_order(name), outcome, **report) for name in going(rig, run)))
+
+    finish_items(Outcome.FAILED, cause=Cause.ERROR)
+    assert rig.run(run).state == RunState.FAILED
+    rig.do(lambda tx: tx.write(Changes(wanted=[Wish(run, "retry", rig.now)])))
+    finish_items(Outcome.SUCCEEDED)
+    assert rig.run(run).state == RunState.SUCCEEDED
