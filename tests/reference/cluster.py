@@ -1,0 +1,151 @@
+"""The real gateway, scheduler engine and dispatcher on one in-memory database, with a manual clock."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from datetime import timedelta
+from functools import cache
+from random import Random
+from types import SimpleNamespace
+from typing import Any, TypeVar
+from unittest.mock import patch
+
+import httpx
+
+from rig import Rig, at_once
+from threadless import Threadless
+from warrener.broker import Delivery
+from warrener.dispatch.dispatcher import Dispatcher
+from warrener.messages.hints import Wake
+from warrener.messages.wire import Body
+from warrener.store import Changes, Transaction
+from warrener_services.gateway.app import make_app
+from warrener_services.gateway.door.refusals import Refusals
+from warrener_services.gateway.door.tokens import Tokens
+from warrener_services.gateway.gateway import Gateway
+from warrener_services.gateway.submissions import checking
+from warrener_services.scheduler.engine import Effects
+
+T = TypeVar("T")
+
+_MAX_TICKS_AT_ONE_TIME = 200
+_FIRST_POLL_S = 0.03
+"""A little longer than the gateway's first wait for the scheduler, so that most requests need one poll."""
+
+
+class BusyLoopError(Exception):
+    """The scheduler or the dispatcher never becomes idle."""
+
+
+class _VirtualTimeLoop(Threadless):
+    """An event loop that jumps to its next timer instead of sleeping."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._now_s = 0.0
+        self._selector = self
+
+    def time(self) -> float:
+        return self._now_s
+
+    def select(self, timeout_s: float) -> list[Any]:
+        self._now_s += timeout_s
+        return []
+
+    def _process_events(self, events: list[Any]) -> None:
+        """There are no sockets."""
+
+
+class _CurrentGateway:
+    """Forwards to the gateway of the current scenario, because building the app takes longer than many scenarios."""
+
+    gateway: Gateway
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(_CurrentGateway.gateway, name)
+
+
+@cache
+def _get_transport() -> httpx.ASGITransport:
+    return httpx.ASGITransport(make_app(_CurrentGateway(), tokens=Tokens(""), refusals=Refusals()))
+
+
+class Cluster(Rig):
+    """Everything except the workers. `after_tick` is called after each tick of the scheduler."""
+
+    def __init__(self, seed: int, after_tick: Callable[[], None]) -> None:
+        super().__init__(seed=seed, shards=2)
+        self._after_tick = after_tick
+        clock = SimpleNamespace(now=lambda: self.now)
+        self._gateway = Gateway(self.store, None, clock, Random(seed), "gateway", shards=self.terms.shards)
+        self._dispatcher = Dispatcher(self.store, clock.now, self.terms.shards, self.terms.rng)
+        self._dispatcher_has_work = False
+
+    def run_until_complete(self, scenario: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """Run a coroutine that sends requests to this cluster."""
+
+        async def main() -> T:
+            writer = asyncio.create_task(self._gateway.intake.keep_writing())
+            try:
+                return await scenario()
+            finally:
+                writer.cancel()
+
+        _CurrentGateway.gateway = self._gateway
+        # The gateway draws run ids from the system's random source, and ids decide ties between runs.
+        with patch.object(checking, "_rng", self._gateway.rng), asyncio.Runner(loop_factory=_VirtualTimeLoop) as runner:
+            return runner.run(main())
+
+    async def request(self, method: str, path: str, body: Any, meanwhile: Callable[[float], None]) -> httpx.Response:
+        """Send a request to the gateway. While it waits, `meanwhile` is called with the seconds that have passed."""
+        request = httpx.Request(method, f"http://gateway{path}", json=body)
+        sending = asyncio.create_task(_get_transport().handle_async_request(request))
+        await asyncio.sleep(0.001)
+        self.now += timedelta(milliseconds=1)
+        if method != "GET":
+            self._dispatcher_has_work |= self._gateway._dispatch
+            self._gateway._dispatch = False
+            self.settle(Wake(shards=[*self.epochs], dispatch=True))
+        poll_s = _FIRST_POLL_S
+        while not (await asyncio.wait([sending], timeout=poll_s))[0]:
+            meanwhile(poll_s)
+            poll_s = 1.0
+        response = sending.result()
+        await response.aread()
+        return response
+
+    def settle(self, *messages: Body) -> None:
+        """Deliver messages, and let the scheduler and the dispatcher work until both are idle."""
+        for _ in range(_MAX_TICKS_AT_ONE_TIME):
+            self.deliver(*messages)
+            messages = ()
+            if self._dispatcher_has_work:
+                due_at = at_once(self._dispatcher.step())
+                self._dispatcher_has_work = due_at is not None and due_at <= self.now
+                if self._dispatcher.shards:
+                    self._dispatcher.shards.clear()
+                    messages = (Wake(shards=[*self.epochs], dispatch=True),)
+            if not messages and not self._dispatcher_has_work and self.engine.book.look_at > self.now:
+                return
+        raise BusyLoopError(f"the scheduler is still busy after {_MAX_TICKS_AT_ONE_TIME} ticks without any input")
+
+    def advance_time(self, seconds: float) -> None:
+        self.now += timedelta(seconds=seconds)
+        self._dispatcher_has_work = True
+
+    def restart_scheduler(self) -> None:
+        self.crash()
+        self.events.clear()  # the new scheduler publishes the last events again
+        self._dispatcher = Dispatcher(self.store, lambda: self.now, self.terms.shards, self.terms.rng)
+        self._dispatcher_has_work = True
+
+    def deliver(self, *bodies: Body | Delivery) -> Effects:
+        effects = super().deliver(*bodies)
+        self._after_tick()
+        return effects
+
+    def _tick(self, tx: Transaction, deliveries: list[Delivery], sent: list[str]) -> tuple[Effects, Changes]:
+        effects, changes = super()._tick(tx, deliveries, sent)
+        self._dispatcher_has_work |= effects.has_memos
+        return effects, changes

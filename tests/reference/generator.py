@@ -1,0 +1,277 @@
+"""Draws workflows that combine the features of the language.
+
+Every drawn workflow is valid and deterministic: a cached task depends on its arguments only, an explicit cache key
+covers those arguments except for the item, and a task reads only the files and resources of tasks that it needs.
+"""
+
+from __future__ import annotations
+
+import copy
+import json
+from dataclasses import dataclass
+from random import Random
+from typing import Any
+
+from reference.interpreter import get_needs
+from reference.programs import MOVED
+
+LIMITS = {"limit0": 1, "limit1": 2, "limit2": 1}
+"""Each nesting depth has its own limit, so that no task waits for a limit that its own parent holds."""
+TIMEOUT_S = 8
+_FEATURES = (
+    "map", "chain", "tolerate", "subworkflow", "cache", "shared_cache", "checkpoint", "cleanup", "finally", "limit",
+    "max_parallel", "branch", "on_failure", "timeout", "retry",
+)  # fmt: skip
+
+
+def draw_features(rng: Random, count: int) -> set[str]:
+    """Choose the features of one scenario. With few features at a time, each combination occurs more densely."""
+    return set(rng.sample(_FEATURES, count))
+
+
+def draw_workflow(rng: Random, features: set[str]) -> dict[str, Any]:
+    """Draw a workflow named `alpha`, with the integer parameter `x`."""
+    generator = _Generator(rng, features, {})
+    workflow = {"workflow": "alpha", **generator.draw_workflow(0, [], [])}
+    return workflow | ({"workflows": generator.workflows} if generator.workflows else {})
+
+
+def copy_as_other_workflow(workflow: dict[str, Any]) -> dict[str, Any]:
+    """Return a workflow named `beta` with the same task names and cache keys, whose programs give other results."""
+    return json.loads(json.dumps(workflow).replace("alpha", "beta"))
+
+
+def edit_one_task(rng: Random, workflow: dict[str, Any]) -> dict[str, Any]:
+    """Return a copy in which one task computes something else, as after a bug fix by its author."""
+    workflow = copy.deepcopy(workflow)
+    tasks = [task for one in (workflow, *workflow.get("workflows", {}).values()) for task in one["tasks"].values()]
+    # An explicit key promises that the work is the same, so such a task is not edited.
+    editable = [task for task in tasks if _get_args(task) is not None and "key" not in task.get("cache", ())]
+    if editable:
+        task = rng.choice(editable)
+        edit = rng.randrange(1000)
+        _get_args(task)["edit"] = edit if "call" in task else str(edit)
+    return workflow
+
+
+def move_into_subworkflows(workflow: dict[str, Any], names: frozenset[str]) -> dict[str, Any]:
+    """Return an equivalent workflow in which tasks are moved into sub-workflows.
+
+    Args:
+        workflow: The original workflow.
+        names: The tasks that each get a sub-workflow. With `MOVED` among them, the whole workflow gets one too.
+    """
+    text = json.dumps(workflow)
+    for name in names:
+        text = text.replace(f'"over": "tasks.{name}.output', f'"over": "tasks.{name}.output.outputs.{MOVED}')
+    workflow = json.loads(text)
+    workflows = workflow.pop("workflows", {})
+    for one in (workflow, *workflows.values()):
+        for name, task in one["tasks"].items():
+            if name in names and _get_args(task) is not None:
+                workflows[f"moved-{name}"] = _move_task(task, f"moved-{name}")
+    if MOVED in names:
+        fields = ("tasks", "finally", "on_failure", "max_parallel")
+        inner = {field: workflow.pop(field) for field in fields if field in workflow}
+        workflows["moved-all"] = {"params": workflow["params"], "defaults": workflow["defaults"], **inner}
+        workflow["tasks"] = {MOVED: {"workflow": "moved-all", "params": {"x": "{{ params.x }}"}}}
+    return workflow | ({"workflows": workflows} if workflows else {})
+
+
+def _move_task(task: dict[str, Any], workflow_name: str) -> dict[str, Any]:
+    """Turn a task into one that runs a sub-workflow, and return that sub-workflow."""
+    args = _get_args(task)
+    passed = {name: value for name, value in args.items() if "{{" in str(value)}
+    args |= {name: f"{{{{ params.args.{name} }}}}" for name in passed}
+    inner = {field: task.pop(field) for field in ("call", "job", "cache") if field in task}
+    if "key" in inner.get("cache", ()):
+        passed["key"], inner["cache"]["key"] = inner["cache"]["key"], "{{ params.args.key }}"
+    task |= {"workflow": workflow_name, "params": {"args": passed}}
+    return {"params": {"args": {"type": "object"}}, "defaults": {"retry": 0}, "tasks": {MOVED: inner}}
+
+
+def _get_args(task: dict[str, Any]) -> Any:
+    return task["call"]["args"] if "call" in task else task["job"]["env"] if "job" in task else None
+
+
+@dataclass
+class _Exports:
+    """What a task offers to the tasks that need it."""
+
+    files: list[str]
+    resources: list[str]
+    is_map: bool = False
+    is_list: bool = False
+
+
+@dataclass
+class _Generator:
+    rng: Random
+    features: set[str]
+    workflows: dict[str, Any]
+    count: int = 0
+
+    def _maybe(self, feature: str, probability: float) -> bool:
+        return feature in self.features and self.rng.random() < probability
+
+    def _new_name(self) -> str:
+        self.count += 1
+        return f"t{self.count}"
+
+    def draw_workflow(self, depth: int, files: list[str], resources: list[str]) -> dict[str, Any]:
+        """Draw a workflow whose tasks may use the given files and resources of the enclosing workflows."""
+        tasks: dict[str, Any] = {}
+        exports: dict[str, _Exports] = {}
+        for _ in range(self.rng.randint(1, 2) if depth else self.rng.randint(2, 4)):
+            self._add_task(depth, tasks, exports, _Exports([*files], [*resources]))
+        workflow = {"params": {"x": 0, "v": 0} if depth else {"x": 0}, "defaults": {"retry": 0}, "tasks": tasks}
+        if self._maybe("finally", 0.7):
+            workflow["finally"] = []
+            for _ in range(self.rng.choice([1, 1, 2])):
+                name = self._new_name()
+                args = {"program": "compute", "label": f"alpha.{name}", "state": "{{ run.state }}"}
+                tasks[name] = {"needs": workflow["finally"][:], **self._make_body(args)}
+                workflow["finally"].append(name)
+        if self._maybe("max_parallel", 0.6):
+            workflow["max_parallel"] = self.rng.choice([1, 1, 2])
+        if self._maybe("on_failure", 0.7):
+            workflow["on_failure"] = self.rng.choice(["fail_fast", "fail_fast", "stop"])
+        return workflow
+
+    def _add_task(self, depth: int, tasks: dict[str, Any], exports: dict[str, _Exports], usable: _Exports) -> None:
+        name = self._new_name()
+        if self._maybe("branch", 0.1):
+            tasks[name] = {"switch": {"on": "params.x", "cases": {"0": "a"}, "default": "b"}}
+            exports[name] = _Exports([], [])
+            return
+        task: dict[str, Any] = {}
+        inputs = self._draw_needs(task, tasks, exports, usable)
+        is_map = self._draw_map(task, exports)
+        if is_map:
+            inputs["item"] = "{{ item }}"
+        self._draw_options(task, depth)
+        tasks[name], exports[name] = task, _Exports([], [], is_map)
+        if depth < 2 and self._maybe("subworkflow", 0.4 / (1 + depth)):
+            self._draw_subworkflow(name, task, depth, inputs, usable, exports[name])
+            return
+        inputs |= {"x": "{{ params.x }}"} | ({"v": "{{ params.v }}"} if depth else {})
+        args = {"program": "compute", "label": f"alpha.{name}", **inputs}
+        creates = not is_map and self._maybe("cleanup", 0.5)
+        if not creates and self._maybe("shared_cache", 0.6):  # several tasks of a scenario do the same work
+            task["cache"], args = {"ttl": "1d"}, {"program": "compute", "label": "shared", "x": args["x"]}
+        elif not creates and self._maybe("cache", 0.5):  # `cache` is rejected on a task that has a cleanup
+            task["cache"], args = self._draw_cache(args)
+        else:
+            args |= {"writes": True, "reads": usable.files, "uses": usable.resources}
+            args |= {"source": True} if self.rng.random() < (0.2 if task["needs"] else 0.7) else {}
+            exports[name].files = [f"{name}[]" if is_map else name]
+        if creates:
+            args["program"], exports[name].resources = "create", [name]
+            tasks[self._new_name()] = self._draw_cleanup(name, args.get("uses", []))
+        elif not is_map and self._maybe("map", 0.25):
+            args["program"], exports[name].is_list = "list", True
+        task |= self._make_body(args)
+
+    def _draw_needs(
+        self, task: dict[str, Any], tasks: dict[str, Any], exports: dict[str, _Exports], usable: _Exports
+    ) -> dict[str, str]:
+        """Give a task its dependencies, add their files and resources to `usable`, and return its inputs."""
+        names = self.rng.sample([*exports], min(len(exports), self.rng.choice([0, 1, 1, 1, 2, 2])))
+        task["needs"], inputs = [], {}
+        # After a branch, two dependencies may exclude each other. Without a join, such a workflow is invalid.
+        has_branch = any(
+            "case" in need or need.get("on") == "failed" for one in tasks.values() for need in get_needs(one)
+        )
+        if len(names) > 1 and (has_branch or self._maybe("branch", 0.4)):
+            task["join"] = self.rng.choice(["none_failed", "all_done"])
+        for name in names:
+            if "switch" in tasks[name]:
+                task["needs"].append({"task": name, "case": self.rng.choice("ab")})
+            elif "join" in task or self._maybe("branch", 0.3):
+                on = (
+                    "succeeded" if "join" in task else "done" if len(names) > 1 else self.rng.choice(["done", "failed"])
+                )
+                task["needs"].append({"task": name, "on": on})
+                task |= {"recovers": True} if on != "succeeded" and self.rng.random() < 0.6 else {}
+                inputs[name] = f"{{{{ tasks.{name}.{'state' if on == 'failed' else 'output | default(0)'} }}}}"
+            else:
+                each = exports[name].is_map and not _follows_items(task) and self._maybe("chain", 0.7)
+                task["needs"].append({"task": name, "each": True} if each else name)
+                usable.files += exports[name].files if each or not exports[name].is_map else []
+                usable.resources += exports[name].resources
+                # Without the output as an input, the task depends on the other one through external state only.
+                if not exports[name].files or (exports[name].is_map and not each) or self.rng.random() < 0.5:
+                    inputs[name] = f"{{{{ tasks.{name}.output }}}}"
+        return inputs
+
+    def _draw_map(self, task: dict[str, Any], exports: dict[str, _Exports]) -> bool:
+        if _follows_items(task):
+            return True
+        lists = [f"tasks.{need}.output" for need in task["needs"] if isinstance(need, str) and exports[need].is_list]
+        if not lists and not self._maybe("map", 0.35) and not self._maybe("chain", 0.35):
+            return False
+        task["for_each"] = {"over": lists[0] if lists else self.rng.choice([[1, 2], [1, 2], [1, 2, 3], [2], []])}
+        if self._maybe("tolerate", 0.7):
+            task["for_each"]["tolerate"] = 1
+        if self._maybe("max_parallel", 0.3):
+            task["for_each"]["max_parallel"] = 1
+        # Which items finish before `fail_fast` stops the others depends on timing, so this failure must fail the run.
+        if not self.features & {"tolerate", "branch"} and self._maybe("on_failure", 0.5):
+            task["for_each"]["on_failure"] = "fail_fast"
+        if self._maybe("branch", 0.3):
+            task["when"] = "item != 2"
+        return True
+
+    def _draw_options(self, task: dict[str, Any], depth: int) -> None:
+        if self._maybe("limit", 0.6):
+            task["limits"] = [f"limit{depth}"]
+        if self._maybe("retry", 0.5):
+            task["retry"] = {"count": 1, "delay": "1s"}
+        if self._maybe("tolerate", 0.2):
+            task["allow_failure"] = True
+        if "when" not in task and self._maybe("branch", 0.15):
+            task["when"] = "params.x != 1"
+
+    def _draw_subworkflow(  # noqa: PLR0917
+        self, name: str, task: dict[str, Any], depth: int, inputs: dict[str, str], usable: _Exports, exports: _Exports
+    ) -> None:
+        files = [f"../{file}" for file in usable.files if "[]" not in file]
+        inner = self.draw_workflow(depth + 1, files, [f"../{resource}" for resource in usable.resources])
+        inner["params"]["v"] = {"type": "object"}
+        self.workflows[f"sub-{name}"] = inner
+        task |= {"workflow": f"sub-{name}", "params": {"x": "{{ params.x }}", "v": inputs}}
+        if self._maybe("timeout", 0.7):
+            task["timeout"] = f"{TIMEOUT_S}s"
+
+    def _draw_cleanup(self, name: str, uses: list[str]) -> dict[str, Any]:
+        """Draw the cleanup of a task. Destroying a resource needs the resources that it was created with."""
+        if self.rng.random() < 0.7:
+            return {"cleanup": {"of": name}, **self._make_body({"program": "destroy", "of": name, "uses": uses})}
+        first, second = self._new_name(), self._new_name()
+        destroy = {"program": "destroy", "of": f"../{name}", "uses": [f"../{one}" for one in uses]}
+        tasks = {
+            first: self._make_body({"program": "compute", "label": f"alpha.{first}"}),
+            second: {"needs": [first], **self._make_body(destroy)},
+        }
+        self.workflows[f"cleanup-{name}"] = {"defaults": {"retry": 0}, "tasks": tasks}
+        return {"cleanup": {"of": name}, "workflow": f"cleanup-{name}"}
+
+    def _draw_cache(self, args: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+        """Return the `cache` field of a task, and the arguments that suit it."""
+        if self.rng.random() < 0.5:
+            return {"key": "{{ params.x }}"}, {n: args[n] for n in ("program", "label", "x", "item") if n in args}
+        return {"ttl": "1d"}, args
+
+    def _make_body(self, args: dict[str, Any]) -> dict[str, Any]:
+        args = {name: value for name, value in args.items() if value != []}
+        if args.get("label") == "shared" or not self._maybe("checkpoint", 0.5):
+            return {"call": {"function": "demo.program", "args": args}}
+        env = {
+            name: value.replace(" }}", " | tojson }}") if "{{" in str(value) else json.dumps(value)
+            for name, value in args.items()
+        }
+        return {"job": {"argv": ["program"], "env": env, "checkpoint": {"signal": "USR1", "grace": "1s"}}}
+
+
+def _follows_items(task: dict[str, Any]) -> bool:
+    return any(need.get("each") for need in get_needs(task))

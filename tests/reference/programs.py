@@ -1,0 +1,111 @@
+"""The programs that generated tasks run, and the external state that they read and write.
+
+The interpreter and the simulated workers run the same programs. A result spells out everything that it was computed
+from, such as `t2(x=1 t0=t0(source=3))`, so a stale input shows in the result.
+
+A task is identified by its path: `/t1` in the outermost workflow, `/t1[2]` for an item, and `/t1[2]/u0` for a task in
+the sub-workflow of that item. Files and resources are named by the path of the task that made them.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import posixpath
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any
+
+MOVED = "moved"
+"""The task name that `generator.move_into_subworkflows` adds. Paths and results leave it out."""
+_MAX_RESULT_LENGTH = 200
+_INSTRUCTIONS = ("program", "label", "reads", "uses", "source", "writes", "of")
+
+
+class MissingResourceError(Exception):
+    """A task needed a resource that was never created, or that has been cleaned up."""
+
+
+@dataclass
+class ExternalState:
+    """What the tasks of one outermost run have left outside Warrener."""
+
+    files: dict[str, Any] = field(default_factory=dict)
+    resources: set[str] = field(default_factory=set)
+
+
+def get_program_args(body: dict[str, Any]) -> dict[str, Any]:
+    """Return the arguments in a rendered `call` or `job` section. A job has them as JSON in its environment."""
+    if "function" in body:
+        return body["args"]
+    return {name: json.loads(value) for name, value in body["env"].items() if not name.startswith("WARRENER_")}
+
+
+def run_program(args: dict[str, Any], path: str, state: ExternalState, read_source: Callable[[str], int]) -> Any:
+    """Run the program of one task.
+
+    Args:
+        args: The rendered arguments. `program` is `compute`, `list`, `create` or `destroy`. `reads` and `uses` name
+            files and resources relative to the task's workflow. The arguments that are not instructions are inputs.
+        path: The path of the task.
+        state: The files and resources of the outermost run.
+        read_source: Returns the current version of the external data source for the task with the given path.
+
+    Returns:
+        The output of the task.
+
+    Raises:
+        MissingResourceError: A resource in `uses` does not exist.
+    """
+    program = args["program"]
+    if program == "destroy" and _resolve(args["of"], path) not in state.resources:
+        return "nothing to destroy"
+    for name in args.get("uses", ()):
+        if _resolve(name, path) not in state.resources:
+            raise MissingResourceError(f"{path} uses the resource {_resolve(name, path)}, which does not exist")
+    if program == "destroy":
+        state.resources.remove(_resolve(args["of"], path))
+        return "destroyed"
+    if program == "create":
+        state.resources.add(path)
+    inputs = {name: normalize(value) for name, value in args.items() if name not in _INSTRUCTIONS}
+    inputs |= {f"<{name}": state.files.get(_resolve(name, path)) for name in args.get("reads", ())}
+    if args.get("source"):
+        inputs["source"] = read_source(path)
+    result = _format_result(args["label"], inputs)
+    if args.get("writes"):
+        state.files[path] = result
+    if program == "list":
+        checksum = int(_digest(result), 16)
+        return [checksum % 5 + n for n in range(checksum % 7 % 4)]
+    return result
+
+
+def normalize(value: Any) -> Any:
+    """Remove from an output the run ids of sub-workflows, and the levels that `MOVED` tasks add."""
+    if isinstance(value, list):
+        return [normalize(one) for one in value]
+    if not isinstance(value, dict):
+        return value
+    if "outputs" in value:
+        return normalize(value["outputs"])
+    return normalize(value[MOVED]) if MOVED in value else {name: normalize(one) for name, one in value.items()}
+
+
+def _resolve(name: str, path: str) -> str:
+    """Return the path for a relative name. `t0[]` is the item of `t0` with the index of the task at `path`."""
+    directory, task = posixpath.split(path)
+    return posixpath.normpath(posixpath.join(directory, name.replace("[]", task[task.find("[") :])))
+
+
+def _format_result(label: str, inputs: dict[str, Any]) -> str:
+    parts = (
+        f"{name}={value if isinstance(value, str) else json.dumps(value, sort_keys=True)}"
+        for name, value in sorted(inputs.items())
+    )
+    text = f"{label}({' '.join(parts)})".replace('"', "")
+    return text if len(text) <= _MAX_RESULT_LENGTH else f"{label}(#{_digest(text)})"
+
+
+def _digest(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()[:8]

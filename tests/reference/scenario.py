@@ -1,0 +1,578 @@
+"""One scenario: generated workflows on a cluster, with simulated workers and an operator who acts at random."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import timedelta
+from pathlib import Path
+from random import Random
+from typing import Any
+
+from reference import generator, properties
+from reference.cluster import BusyLoopError, Cluster
+from reference.interpreter import get_needs
+from reference.programs import MOVED, MissingResourceError, get_program_args, run_program
+from reference.properties import ACTIVE, FINAL, FinallyMonitor, RunModel, ViolationError, join_path
+from rig import START, Hand
+from warrener.errors import Cause
+from warrener.ids import AttemptRef, TaskRef
+from warrener.kinds import Kind
+from warrener.messages.events import Event
+from warrener.messages.orders import Grant, Order
+from warrener.messages.reports import Outcome
+from warrener.messages.wire import Body
+from warrener.targets.job_files import CHECKPOINT
+from warrener.workflows.sections import JobSection
+from warrener_services.job_submission.launch import make_job
+
+_SCHEDULE_EVERY_S = 10
+_MAX_IDLE_S = 120
+"""A run hangs if no attempt runs for this long. It is longer than any lease, retry delay or timeout of a scenario."""
+_MAX_RESTART_S = 5
+"""How long an accepted retry may take to start when no other run is active."""
+_MAX_STEPS = 300
+
+
+@dataclass
+class Attempt:
+    """An attempt that a simulated worker holds."""
+
+    order: Order
+    run: RunModel
+    path: str
+    is_claimed: bool = False
+    grant: Grant | None = None
+    is_stopped: bool = False
+
+
+class Scenario:
+    """Everything that happens is drawn from the seed. `log` has the workflows and each action.
+
+    Attributes:
+        ignored: Checks whose violations are only logged, so that one known fault does not hide others.
+        counts: How often each kind of action and check happened.
+    """
+
+    def __init__(self, seed: int, ignored: frozenset[str] = frozenset()) -> None:
+        self.rng = rng = Random(seed)
+        self.ignored = ignored
+        self.log: list[str] = []
+        self.counts: Counter[str] = Counter()
+        self.cluster = Cluster(seed, self._observe)
+        # A scenario about admission has many runs of a simple workflow. The others have few runs of a complex one.
+        self.has_many_runs = rng.random() < 0.3
+        features = generator.draw_features(rng, rng.randint(1, 3) if self.has_many_runs else rng.randint(4, 9))
+        self.workflow = generator.draw_workflow(rng, features) | self._draw_admission()
+        names = [MOVED, *(f"t{n}" for n in range(1, 20))]
+        self.moved = frozenset(name for name in names if rng.random() < 0.3) if rng.random() < 0.5 else frozenset()
+        self.failure_rate = rng.choice([0, 0.1, 0.2, 0.4])
+        self.backfill_parallel = 0
+        self.source_version = 0
+        self.runs: dict[str, RunModel] = {}
+        self.attempts: dict[AttemptRef, Attempt] = {}
+        self.workers: dict[Kind, Hand] = {}
+        self.checkpoints: dict[str, Any] = {}
+        self._submitting: tuple[dict[str, Any], dict[str, Any]] | None = None
+        self._places: dict[str, tuple[RunModel, str]] = {}
+        """The outermost run and the path of each run, including those of sub-workflows."""
+        self._states: dict[str, str] = {}
+        self._parents: dict[str, str] = {}
+        self._monitors: dict[str, FinallyMonitor] = {}
+        self._unchecked: list[RunModel] = []
+
+    def run(self) -> None:
+        """Play the scenario. Raises ViolationError if a property does not hold."""
+        try:
+            self.cluster.run_until_complete(self._play)
+        except BusyLoopError as error:
+            raise ViolationError("termination/busy", str(error)) from error
+
+    def _draw_admission(self) -> dict[str, Any]:
+        rng, fields = self.rng, {}
+        if rng.random() < (0.7 if self.has_many_runs else 0.15):
+            when_full = rng.choice(["queue", "queue", "reject", "reject", "replace_waiting", "cancel_running"])
+            fields["concurrency"] = {"key": "key", "max": rng.choice([1, 1, 2]), "when_full": when_full}
+        if self.has_many_runs and rng.random() < 0.6:
+            until = START + timedelta(seconds=2.5 * _SCHEDULE_EVERY_S)
+            overlap = rng.choice(["queue", "queue", "skip", "cancel_running", 2])
+            fields["schedule"] = {"every": f"{_SCHEDULE_EVERY_S}s", "until": until.isoformat(), "overlap": overlap}
+            fields["on"] = {"datasets": ["input"]}
+        return fields
+
+    async def _play(self) -> None:
+        await self._set_up()
+        for _ in range(self.rng.randint(2, 7)):
+            for _ in range(self.rng.choice([0, 1, 1, 2, 3, 8, 8])):
+                if not self.attempts:
+                    break
+                await self._work(self.rng.choice([0.3, 0.6, 1]))
+                if any(one.run.is_teardown(one.path) for one in self.attempts.values()) and self.rng.random() < 0.4:
+                    break  # teardown is short, and would rarely be disturbed otherwise
+            await self._act()
+            await self._check_results()
+        self.failure_rate = 0
+        await self._finish_runs()
+        failed = [run for run in self.runs.values() if run.state != "succeeded"]
+        if failed:
+            await (self._retry_all if self.has_many_runs else self._retry)(failed[0])
+            await self._finish_runs()
+        for run in self.runs.values():
+            self._check(properties.check_requests_carried_out, run)
+        self.cluster.check()
+
+    async def _set_up(self) -> None:
+        self.log.append(f"workflow: {json.dumps(self.workflow)}")
+        if self.moved:
+            self.log.append(f"submitted as: {json.dumps(self._nest(self.workflow))}")
+        for kind in (Kind.CALL, Kind.JOB):
+            self._start_worker(kind)
+        self.cluster.settle(*self._heartbeats())
+        for name, maximum in generator.LIMITS.items():
+            if name in self.log[0]:
+                await self._request("PUT", f"/limits/{name}", {"most": maximum})
+        self.cluster.advance_time(1)  # the scheduler reads the limits once a second
+        if "schedule" in self.workflow:
+            await self._request("POST", "/schedules", {"workflow": self._nest(self.workflow)})
+            self._wait(_SCHEDULE_EVERY_S)
+        else:
+            await self._submit()
+
+    def _nest(self, workflow: dict[str, Any]) -> dict[str, Any]:
+        return generator.move_into_subworkflows(workflow, self.moved)
+
+    async def _finish_runs(self) -> None:
+        """Resume what the operator has paused, and work until every run has ended."""
+        idle_s = 0
+        for _ in range(_MAX_STEPS):
+            for run in [one for one in self.runs.values() if one.id in self.cluster.engine.book.paused]:
+                await self._resume(run)
+            unfinished = [run.name for run in self.runs.values() if run.state not in FINAL]
+            if self.attempts:
+                idle_s = 0
+                await self._work(1)
+            elif not unfinished and (
+                idle_s > _MAX_RESTART_S or not any(run.awaits_restart for run in self.runs.values())
+            ):
+                return
+            elif idle_s < _MAX_IDLE_S:
+                step_s = min(1.5 + idle_s, 12)
+                idle_s += step_s
+                self._wait(step_s)
+                await self._check_results()
+            else:
+                break
+        raise ViolationError("termination/hang", f"{unfinished} never ended; unfinished tasks: {self._list_waiting()}")
+
+    def _list_waiting(self) -> list[str]:
+        return [
+            f"{root.name}{path}/{row.name} is {row.state} ({row.message})"
+            for run, (root, path) in self._places.items()
+            for row in self.cluster.do(lambda tx, run=run: tx.tasks.of_run(run))
+            if row.finished_at is None
+        ]
+
+    # The operator
+
+    async def _act(self) -> None:
+        """Do one random thing that suits the state of a random run."""
+        rng = self.rng
+        run = rng.choice([*self.runs.values()])
+        actions: list[tuple[float, Any]] = [(1, self._restart_scheduler), (1, self._let_time_pass)]
+        if len(self.runs) < (4 if self.has_many_runs else 2):
+            actions += [(5 if self.has_many_runs else 2, self._submit)]
+            actions += [(10, self._start_deployed)] if "schedule" in self.workflow else []
+        if self.attempts:
+            actions += [(1, self._lose_worker)]
+        if run.state not in FINAL:
+            actions += (
+                [(4, self._cancel), (3, self._resume)] if run.is_paused else [(2, self._cancel), (2, self._pause)]
+            )
+            actions += [] if run.is_paused else [(1.5, self._pause_and_cancel)]
+            actions += [(0.5, self._cancel_subworkflow), (0.5, self._change_params)]
+        if run.state in ("failed", "cancelled"):
+            actions += [(5, self._retry), (2, self._retry_all)]
+        if run.has_started:
+            actions += [(6 if run.state in FINAL else 2, self._rerun), (1 if run.state in FINAL else 0.3, self._edit)]
+        (action,) = rng.choices([one for _, one in actions], [weight for weight, _ in actions])
+        self.counts[action.__name__.lstrip("_")] += 1
+        await action(run)
+
+    async def _request(self, method: str, path: str, body: Any = None) -> Any:
+        """Return the gateway's answer, or None if the state of the run does not allow the request."""
+        shown = {name: value for name, value in (body or {}).items() if name != "workflow"}
+        self._note(f"{method} {path} {json.dumps(shown) if shown else ''}")
+        response = await self.cluster.request(method, path, body, self._work_during_request)
+        if response.status_code == 409 or (response.status_code == 404 and "has no task" in response.text):
+            self._note(f"  refused: {response.json()['problems']}")
+            return None
+        assert response.is_success, f"{method} {path}: {response.status_code} {response.text}"
+        if "pending" in response.json() and response.json()["pending"]:
+            self._note("  pending")
+        return response.json()
+
+    async def _submit(self, _: RunModel | None = None) -> None:
+        is_other = self.runs and self.rng.random() < 0.3
+        workflow = generator.copy_as_other_workflow(self.workflow) if is_other else self.workflow
+        params = {"x": self.rng.choice([0, 0, 0, 1])}
+        self._submitting = workflow, params
+        self._note(f"submit {workflow['workflow']}")
+        answer = await self._request("POST", "/runs", {"workflow": self._nest(workflow), "params": params})
+        if answer:
+            self._locate(answer["runs"][0]["id"])
+        self._submitting = None
+
+    async def _start_deployed(self, _: RunModel) -> None:
+        how = self.rng.choice(["schedule", "schedule", "trigger", "data", "backfill", "backfill"])
+        if how == "trigger":
+            self._submitting = self.workflow, {}
+            if answer := await self._request("POST", "/schedules/alpha/trigger", {}):
+                self._locate(answer["id"])
+            self._submitting = None
+        elif how == "data":
+            await self._request("POST", "/announcements", {"announcements": [{"dataset": "input"}]})
+        elif how == "backfill" and not self.backfill_parallel:
+            self.backfill_parallel = self.rng.choice([1, 1, 2])
+            begins = START - timedelta(seconds=2 * _SCHEDULE_EVERY_S)
+            body = {"from": begins.isoformat(), "to": START.isoformat(), "parallel": self.backfill_parallel}
+            await self._request("POST", "/schedules/alpha/backfills", body)
+        else:
+            self._wait(_SCHEDULE_EVERY_S)
+
+    async def _pause(self, run: RunModel) -> None:
+        answer = await self._request("POST", f"/runs/{run.id}/pause", {})
+        if answer and not answer["pending"]:
+            run.is_paused = run.state not in FINAL
+
+    async def _resume(self, run: RunModel) -> None:
+        run.is_paused = False
+        await self._request("POST", f"/runs/{run.id}/resume", {})
+
+    async def _cancel(self, run: RunModel) -> None:
+        run.is_forced |= run.is_cancelled
+        run.is_paused, run.was_cancelled_by_operator = False, True
+        await self._request("POST", f"/runs/{run.id}/cancel")
+        run.is_cancelled = run.state not in FINAL
+
+    async def _pause_and_cancel(self, run: RunModel) -> None:
+        await self._pause(run)
+        await self._cancel(run)
+
+    async def _cancel_subworkflow(self, run: RunModel) -> None:
+        inner = [one for one, (root, _) in self._places.items() if root is run and one != run.id]
+        inner = [
+            one for one in inner if self._states.get(one) == "running" and not run.is_teardown(self._places[one][1])
+        ]
+        if inner and not run.is_paused:
+            await self._request("POST", f"/runs/{self.rng.choice(inner)}/cancel")
+
+    async def _retry(self, run: RunModel) -> None:
+        run.awaits_restart = True
+        if not await self._request("POST", f"/runs/{run.id}/retry"):
+            run.awaits_restart = False
+
+    async def _retry_all(self, _: RunModel) -> None:
+        failed = [run for run in self.runs.values() if run.state in ("failed", "cancelled")]
+        for run in failed:
+            run.awaits_restart = True
+        for answer in await self._request("POST", "/runs/retry", {"runs": [run.id for run in failed]}):
+            if answer["problem"]:
+                self.runs[answer["run"]].awaits_restart = False
+
+    async def _rerun(self, run: RunModel) -> None:
+        """Change the external source, and run a part of a run again."""
+        rng, tasks = self.rng, self._nest(run.workflow)["tasks"]
+        self.source_version += 1
+        body: dict[str, Any] = {"cancel": run.state in ACTIVE and rng.random() < 0.7}
+        if rng.random() < 0.9:
+            name = rng.choice([*tasks][: rng.choice([1, 2, None, None])])
+            is_map = "for_each" in tasks[name] or any(need.get("each") for need in get_needs(tasks[name]))
+            items = [row for row in self.cluster.states(run.id) if row.startswith(f"{name}[")] if is_map else []
+            body["tasks"] = [rng.choice(items) if items and rng.random() < 0.4 else name]
+            body["alone"] = rng.random() < 0.25
+            body["fresh_items"] = is_map and body["tasks"] == [name] and rng.random() < 0.3
+        await self._send_rerun(run, body)
+
+    async def _send_rerun(self, run: RunModel, body: dict[str, Any]) -> Any:
+        """Send a rerun request, and return the answer, or None if it was refused."""
+        was_active, end_count = run.state in ACTIVE, run.end_count
+        monitors = [monitor for monitor in self._monitors.values() if monitor.run is run and was_active]
+        for monitor in monitors:
+            monitor.reruns += 1
+        answer = await self._request("POST", f"/runs/{run.id}/rerun", body)
+        if was_active and body.get("cancel") and run.end_count > end_count and (not answer or run.state not in FINAL):
+            self._report(ViolationError("admission/rerun-ends-run", f"{run.name} ended during `rerun --cancel`"))
+        if not answer:
+            for monitor in monitors:
+                monitor.reruns = max(0, monitor.reruns - 1)
+            return None
+        # A pending request, such as one that is queued for admission, may still be refused or cancelled.
+        run.is_overridden |= bool(body.get("alone") or answer["pending"])
+        for name in body.get("tasks", ()):
+            self._forget_source(run, name)
+        return answer
+
+    def _forget_source(self, run: RunModel, name: str) -> None:
+        """Expect that a task which is rerun by name reads the source again, also in its sub-workflows."""
+        prefix = join_path("", name)
+        for path in [*run.source_versions]:
+            if path == prefix or path.startswith(f"{prefix}/"):
+                del run.source_versions[path]
+
+    async def _edit(self, run: RunModel) -> None:
+        """Edit the workflow, and rerun with the new file."""
+        before, run.workflow = run.workflow, generator.edit_one_task(self.rng, run.workflow)
+        self._note(f"edited workflow: {json.dumps(run.workflow)}")
+        if not await self._send_rerun(run, {"workflow": self._nest(run.workflow)}):
+            run.workflow = before
+
+    async def _change_params(self, run: RunModel) -> None:
+        """Change a parameter, and rerun every task. Without the rerun, tasks that have started keep the old value."""
+        params = {"x": run.params.get("x", 0) + 1}
+        if await self._request("POST", f"/runs/{run.id}/change", {"params": params}):
+            run.params, run.is_overridden = params, True
+            tasks = self._nest(run.workflow)["tasks"]
+            body = {"tasks": [*tasks], "cancel": True, "fresh_items": any("for_each" in one for one in tasks.values())}
+            answer = await self._send_rerun(run, body)
+            run.is_overridden = not answer or bool(answer["pending"])
+
+    # Faults
+
+    async def _restart_scheduler(self, _: RunModel) -> None:
+        self._note("restart the scheduler")
+        self.cluster.restart_scheduler()
+        self.cluster.settle(*self._heartbeats())
+
+    async def _let_time_pass(self, _: RunModel) -> None:
+        self._wait(self.rng.choice([1.5, generator.TIMEOUT_S + 1]))
+
+    async def _lose_worker(self, _: RunModel) -> None:
+        """Replace a worker. Its attempts disappear without a report; some of them have saved a checkpoint."""
+        kind = self.rng.choice([*self.attempts.values()]).order.task_kind
+        self._note(f"lose the {kind} worker")
+        for ref, attempt in [*self.attempts.items()]:
+            if attempt.order.task_kind == kind:
+                self._maybe_save_checkpoint(attempt)
+                del self.attempts[ref]
+        self._start_worker(kind)
+        self.cluster.settle(*self._heartbeats())
+
+    # The workers
+
+    def _start_worker(self, kind: Kind) -> None:
+        worker = self.workers[kind] = Hand(f"{kind}-{len(self.cluster.hands)}", kind, slots=100)
+        self.cluster.hands[worker.name] = worker
+
+    def _heartbeats(self) -> list[Body]:
+        held = [attempt for attempt in self.attempts.values() if attempt.grant]
+        return [
+            worker.beat(*(attempt.grant for attempt in held if attempt.order.task_kind == kind))
+            for kind, worker in self.workers.items()
+        ]
+
+    def _claims(self) -> list[Body]:
+        unclaimed = [attempt for attempt in self.attempts.values() if not attempt.is_claimed]
+        for attempt in unclaimed:
+            attempt.is_claimed = True
+        return [self.workers[attempt.order.task_kind].claim(attempt.order) for attempt in unclaimed]
+
+    def _wait(self, seconds: float) -> None:
+        self._note(f"wait {seconds} s")
+        if claims := self._claims():
+            self.cluster.settle(*claims)
+        self.cluster.advance_time(seconds)
+        self.cluster.settle(*self._heartbeats())
+
+    async def _work(self, share: float) -> None:
+        """Finish about this share of the attempts, and claim the others. A short call reports without a claim."""
+        ready = [one for one in self.attempts.values() if one.grant or (one.order.token and not one.is_claimed)]
+        finishing = [one for one in ready if self.rng.random() < share] or ready[:1]
+        self.rng.shuffle(finishing)
+        self.cluster.advance_time(0.001)
+        self.cluster.settle(*[self._finish(attempt) for attempt in finishing], *self._claims())
+        await self._check_results()
+
+    def _work_during_request(self, seconds: float) -> None:
+        """Confirm stops and finish teardown tasks, which is what `rerun --cancel` waits for."""
+        claimed = [attempt for attempt in self.attempts.values() if attempt.grant]
+        reports = [self._finish(one) for one in claimed if one.is_stopped or one.run.is_teardown(one.path)]
+        self.cluster.advance_time(seconds)
+        self.cluster.settle(*reports, *self._claims(), *self._heartbeats())
+
+    def _finish(self, attempt: Attempt) -> Body:
+        """End an attempt, and return its report."""
+        order, run, path = attempt.order, attempt.run, attempt.path
+        worker, proof = self.workers[order.task_kind], attempt.grant or order
+        del self.attempts[order.ref]
+        if attempt.is_stopped:
+            self._note(f"  {run.name}{path} stops")
+            self._maybe_save_checkpoint(attempt)
+            return worker.report(proof, Outcome.CANCELLED, cause=Cause.CANCELLED)
+        if self.rng.random() < self.failure_rate / (4 if run.is_teardown(path) else 1):
+            self._note(f"  {run.name}{path} fails")
+            self._maybe_save_checkpoint(attempt)
+            run.failed_paths.add(path)
+            return worker.report(proof, Outcome.FAILED, cause=Cause.EXIT, exit_code=1, message="injected failure")
+        output = self._execute(attempt)
+        self._note(f"  {run.name}{path} returns {output}")
+        for monitor in self._list_monitors(order.run):
+            monitor.handle_success(path)
+        return worker.report(proof, output=output)
+
+    def _execute(self, attempt: Attempt) -> Any:
+        """Run the program of an attempt. A job with a checkpoint takes its inputs from there, and leaves it behind."""
+        args, run = get_program_args(attempt.order.body), attempt.run
+        saved = self._maybe_save_checkpoint(attempt, 1)
+        if saved is not None:
+            args = saved
+
+        def read_source(path: str) -> int:
+            run.source_versions[path] = self.source_version
+            return self.source_version
+
+        try:
+            return run_program(args, attempt.path, run.external, read_source)
+        except MissingResourceError as error:
+            self._report(ViolationError("results/resource", f"in {run.name}, {error}"))
+            run.is_overridden = True
+            return None
+
+    def _maybe_save_checkpoint(self, attempt: Attempt, probability: float = 0.7) -> Any:
+        """Save a job's arguments in the checkpoint directory that the real worker would give it, unless it has some."""
+        order = attempt.order
+        if not order.body.get("checkpoint") or not attempt.grant or self.rng.random() >= probability:
+            return None
+        job = make_job(order, JobSection.model_validate(order.body), Path(order.run), {}, Path())
+        return self.checkpoints.setdefault(job.env[CHECKPOINT], get_program_args(order.body))
+
+    # Observation
+
+    def _observe(self) -> None:
+        """Take in what the last tick has published, and check it."""
+        cluster = self.cluster
+        events, cluster.events = cluster.events, []
+        queues = [queue for queue, names, _ in cluster.routes for _ in names]
+        orders = [one for one, queue in zip(cluster.orders, queues, strict=True) if not self._is_lost(queue)]
+        cluster.orders, cluster.routes = [], []
+        for worker in self.workers.values():
+            self._take_answers(worker)
+        for event in events:
+            if event.n is None:
+                self._take_run_event(event)
+            elif event.message and not event.message.startswith(("run ", "injected")):
+                run, path = self._locate(event.run)
+                self._note(f"    {run.name}{path}/{event.task} is {event.state}: {event.message}")
+        for order in orders:
+            run, path = self._locate(order.run)
+            path = join_path(path, order.task_name)
+            if order.ref not in self.attempts:
+                self._note(f"    dispatched: {run.name}{path}")
+                self.attempts[order.ref] = Attempt(order, run, path)
+                # A cancel ends the pause of the run that it reaches, whoever sends it, so that its teardown can run.
+                if not (run.is_paused and run.is_teardown(path) and self._is_cancelling(order.run)):
+                    self._check(properties.check_dispatch, run, path)
+                claimed = [one.path for one in self.attempts.values() if one.run is run and one.grant]
+                for monitor in self._list_monitors(order.run):
+                    self._check(monitor.handle_dispatch, path, claimed)
+        if orders:
+            # The scheduler may have given up an attempt that was never claimed. Its claim will be refused.
+            live = {row.attempt_ref for row in cluster.engine.book.in_flight.values()}
+            running = [(one.run, one.path) for ref, one in self.attempts.items() if one.grant or ref in live]
+            self._check(properties.check_parallelism, running)
+        if events:
+            self._check(properties.check_admission, self.runs.values(), self.backfill_parallel)
+
+    def _is_cancelling(self, run_id: str) -> bool:
+        """Return whether a run, or one around it, is being cancelled."""
+        parent = self._parents.get(run_id)
+        return self.cluster.run(run_id).state == "cancelling" or (parent is not None and self._is_cancelling(parent))
+
+    def _is_lost(self, queue: str) -> bool:
+        """Return whether a queue belongs to a worker that was lost."""
+        workers = self.cluster.hands.values()
+        return any(worker.name in queue for worker in workers if worker not in self.workers.values())
+
+    def _take_answers(self, worker: Hand) -> None:
+        for grant in worker.grants:
+            with suppress(KeyError):
+                self.attempts[grant.ref].grant = grant
+        for stop in worker.stops:
+            if (attempt := self.attempts.get(stop.ref)) is not None and not attempt.is_stopped:
+                attempt.is_stopped = True
+                self._check(properties.check_stop, attempt.run, attempt.path)
+        for ref, reason in worker.refusals:
+            if (attempt := self.attempts.pop(ref, None)) is not None:
+                self._note(f"    claim refused: {attempt.run.name}{attempt.path}: {reason}")
+        worker.grants, worker.stops, worker.refusals = [], [], []
+
+    def _take_run_event(self, event: Event) -> None:
+        run, path = self._locate(event.run)
+        before, self._states[event.run] = self._states.get(event.run), event.state
+        if before == event.state and event.state not in FINAL:
+            return
+        self._note(f"    {run.name}{path}{'' if event.run == run.id else ' (sub-workflow)'} is {event.state}")
+        if before in ACTIVE and event.state in FINAL:
+            self._check(self._monitors[event.run].handle_end)
+        if event.run != run.id:
+            return
+        run.state, run.awaits_restart = event.state, False
+        run.has_started |= event.state in ACTIVE
+        if event.state in FINAL:
+            run.is_paused = run.is_cancelled = False
+            run.end_count += 1
+            self._check(properties.check_resources_removed, run)
+            run.is_forced = False
+        if event.state in ("succeeded", "failed"):
+            self._unchecked.append(run)
+
+    def _locate(self, run_id: str) -> tuple[RunModel, str]:
+        """Return the outermost run of a run, and its path in there."""
+        if run_id not in self._places:
+            row = self.cluster.run(run_id)
+            if row.parent is not None:
+                run, path = self._locate(row.parent)
+                task = self.cluster.task(*TaskRef(row.parent, row.parent_n))
+                self._places[run_id], self._parents[run_id] = (run, join_path(path, task.name)), row.parent
+            else:
+                origin = (
+                    "manual" if self._submitting or row.origin is None else "backfill" if row.origin else "schedule"
+                )
+                workflow, params = self._submitting or (self.workflow, {})
+                run = self.runs[run_id] = RunModel(run_id, f"run{len(self.runs) + 1}", workflow, params, origin)
+                self._places[run_id] = run, ""
+                self._note(f"    {run.name} is {run_id} ({origin})")
+            self._monitors[run_id] = FinallyMonitor(*self._places[run_id])
+        return self._places[run_id]
+
+    def _list_monitors(self, run_id: str) -> list[FinallyMonitor]:
+        """Return the monitors of a run and of the runs around it."""
+        return [
+            self._monitors[run_id],
+            *(self._list_monitors(self._parents[run_id]) if run_id in self._parents else ()),
+        ]
+
+    async def _check_results(self) -> None:
+        while self._unchecked:
+            run = self._unchecked.pop()
+            if run.state in ("succeeded", "failed") and not run.is_overridden:
+                self.counts[f"compared {run.state} runs"] += 1
+                outputs = await self._request("GET", f"/runs/{run.id}/outputs")
+                self.cluster.do(lambda tx, run=run, o=outputs: self._check(properties.check_results, run, o, tx))
+
+    def _check(self, check: Any, *args: Any) -> None:
+        try:
+            check(*args)
+        except ViolationError as violation:
+            self._report(violation)
+
+    def _report(self, violation: ViolationError) -> None:
+        if violation.rule not in self.ignored:
+            raise violation
+        self._note(f"ignored: {violation}")
+
+    def _note(self, text: str) -> None:
+        for run in self.runs.values():
+            text = text.replace(f"/{run.id}", f"/{run.name}")
+        self.log.append(text)
