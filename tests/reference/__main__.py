@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import gc
 import logging
 import os
 import sys
@@ -48,6 +49,8 @@ def main() -> int:
     options = _parse_options()
     seeds = options.seed or range(options.first, options.first + options.seeds)
     run = partial(run_scenario, ignored=frozenset(options.ignore))
+    gc.freeze()  # full collections would otherwise scan the imported modules again and again
+    gc.set_threshold(50_000)
     violations: Counter[str] = Counter()
     counts: Counter[str] = Counter()
     cpu_s = 0.0

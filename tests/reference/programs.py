@@ -59,7 +59,7 @@ def run_program(args: dict[str, Any], path: str, state: ExternalState, read_sour
     """
     program = args["program"]
     if program == "destroy" and _resolve(args["of"], path) not in state.resources:
-        return "nothing to destroy"
+        return "destroyed"  # a cleanup also follows a task that failed before it created anything
     for name in args.get("uses", ()):
         if _resolve(name, path) not in state.resources:
             raise MissingResourceError(f"{path} uses the resource {_resolve(name, path)}, which does not exist")
