@@ -19,6 +19,7 @@ from fastapi.exceptions import RequestValidationError
 from fastapi.responses import JSONResponse, Response
 from pydantic import BaseModel
 from starlette.exceptions import HTTPException
+from starlette.routing import Match
 
 from warrener.client.views.alerts import AckAsked
 from warrener.client.views.runs import Submission
@@ -193,7 +194,17 @@ async def _unreadable(request: Request, error: Exception) -> JSONResponse:
     return refusal(unreadable(found, str(source), known), request.url.path)
 
 
-async def _no_route(_request: Request, error: Exception) -> JSONResponse:
+def _allowed_methods(request: Request) -> list[str]:
+    """Return every method that some route accepts at the request's path."""
+    accepted = [
+        method
+        for method in ("GET", "POST", "PUT", "PATCH", "DELETE")
+        if any(route.matches({**request.scope, "method": method})[0] is Match.FULL for route in request.app.routes)
+    ]
+    return [*accepted, "HEAD"] if "GET" in accepted else accepted
+
+
+async def _no_route(request: Request, error: Exception) -> JSONResponse:
     assert isinstance(error, HTTPException)
     match error.status_code:
         case HTTPStatus.NOT_FOUND:
@@ -201,7 +212,8 @@ async def _no_route(_request: Request, error: Exception) -> JSONResponse:
         case HTTPStatus.BAD_REQUEST:
             says = "the body is no JSON: it is not written in UTF-8, or it is nested too deeply"
         case HTTPStatus.METHOD_NOT_ALLOWED:
-            says = "this path does not take this method; GET /openapi.json says which"
+            allowed = ", ".join(_allowed_methods(request))
+            return _answer(error.status_code, [f"this path accepts only these methods: {allowed}"], {"Allow": allowed})
         case _:
             says = str(error.detail)
     return _answer(error.status_code, [says], error.headers)

@@ -84,7 +84,7 @@ async def test_no_zero_byte_of_a_client_reaches_the_database(
     assert (await raw.post("/runs/cancel", json={"runs": [other.id], "reason": "a\0b"})).status_code == 202
     intents = await store.read(lambda tx: tx.intents.pending(range(16), 10))
     assert [intent.reason for intent in intents] == ["a\N{REPLACEMENT CHARACTER}b"] * 2
-    for path, name in (("/runs", "owner"), ("/runs", "workflow"), ("/runs", "before"), ("/alerts", "site")):
+    for path, name in (("/runs", "owner"), ("/runs", "workflow"), ("/alerts", "site")):
         assert (await raw.get(path, params={name: "\0"})).status_code == 200
 
 

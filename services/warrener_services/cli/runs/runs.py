@@ -82,9 +82,12 @@ def runs(
 ) -> None:
     """List runs, newest first."""
     from warrener.client.blocking import Client
+    from warrener.ids import is_run_id
     from warrener_services.cli.screen import say, say_aside, say_json
 
     with Client() as client:
+        if before is not None and not is_run_id(before):
+            before = client.run(before).id  # Like every other command, this one accepts a prefix of an id.
         page = _look_on(
             partial(
                 client.runs, state=_known(state or []), owner=owner, workflow=workflow, tags=tag or (),

@@ -80,6 +80,9 @@ class Guard:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
             return
+        if scope["method"] == "HEAD":
+            # HEAD is GET without the body (RFC 9110, 9.3.2). The server drops the body, as its own scope says HEAD.
+            scope = {**scope, "method": "GET"}
         answer = _with_headers(send)
         is_known = self._tokens.let_in(scope)
         if not (is_known or self._is_open(scope)):

@@ -10,7 +10,7 @@ from functools import partial
 from typing import Annotated, Any, Literal
 
 from fastapi import APIRouter, Query, Response
-from pydantic import Field, PlainValidator
+from pydantic import AfterValidator, Field, PlainValidator
 
 from warrener.client.views import LIMIT, Asked
 from warrener.client.views.interventions import InterventionAsked
@@ -30,7 +30,7 @@ from warrener.client.views.runs import (
 from warrener.client.views.tasks import NeedsPage, NeedView, Waiting, WaitingPage
 from warrener.errors import Conflict
 from warrener.housekeeping.run_ends import ends_of
-from warrener.ids import RunId, new_token, shard_of
+from warrener.ids import RunId, is_run_id, new_token, shard_of
 from warrener.messages.run_ends import RunEnd
 from warrener.messages.wire import MOST_TAGS, TagText
 from warrener.rules.joins import SUCCEEDED
@@ -88,6 +88,12 @@ NamedValue = Annotated[
 ]
 
 
+def _validate_cursor(text: str) -> str:
+    if not is_run_id(text):
+        raise ValueError("expected the full id of a run (16 characters), such as `next` of the previous page")
+    return text
+
+
 class RunsAsked(Asked):
     """The runs to list."""
 
@@ -101,8 +107,8 @@ class RunsAsked(Asked):
     output: list[NamedValue] = Field(
         default=[], max_length=MOST_TAGS, description="Only runs with this in the output of a task, as NAME=VALUE."
     )
-    before: Annotated[str, Storable] | None = Field(
-        default=None, description="Only runs older than this one: `next` of a page."
+    before: Annotated[str, AfterValidator(_validate_cursor)] | None = Field(
+        default=None, description="Only runs older than the run with this full id: `next` of the previous page."
     )
     limit: int = Field(default=50, ge=1, le=LIMIT)
 
