@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from warrener.client.on_asyncio import AsyncClient
     from warrener.client.views.runs import RunAsked
     from warrener.errors import (
+        ClientClosedError,
         Conflict,
         GatewayUnavailable,
         InvalidSettings,
@@ -34,9 +35,9 @@ if TYPE_CHECKING:
     from warrener.workflows.python.builder import Task, Workflow
 
 __all__ = [
-    "AsyncClient", "Client", "Conflict", "GatewayUnavailable", "InvalidSettings", "InvalidWorkflow", "NotFound",
-    "Overloaded", "Refused", "RunAsked", "Submissions", "TargetDown", "Task", "TaskFailed", "Unavailable",
-    "WarrenerError", "Worker", "Workflow", "last_progress", "progress",
+    "AsyncClient", "Client", "ClientClosedError", "Conflict", "GatewayUnavailable", "InvalidSettings",
+    "InvalidWorkflow", "NotFound", "Overloaded", "Refused", "RunAsked", "Submissions", "TargetDown", "Task",
+    "TaskFailed", "Unavailable", "WarrenerError", "Worker", "Workflow", "last_progress", "progress",
 ]  # fmt: skip
 
 _HOMES = {
@@ -51,7 +52,7 @@ _HOMES = {
     **dict.fromkeys(
         (
             "Conflict", "GatewayUnavailable", "InvalidSettings", "InvalidWorkflow", "NotFound", "Overloaded", "Refused",
-            "TargetDown", "TaskFailed", "Unavailable", "WarrenerError",
+            "TargetDown", "TaskFailed", "Unavailable", "WarrenerError", "ClientClosedError",
         ),
         "warrener.errors",
     ),

@@ -18,6 +18,7 @@
     │   ├── StoreUnavailable
     │   ├── GossipUnavailable
     │   └── GatewayUnavailable
+    ├── ClientClosedError        a client was used after it had been closed
     ├── Fenced                   somebody else owns the shard, or keeps the jobs, by now: stop at once, write nothing
     ├── Undone                   what a change was built on could not be written; nothing of it was written either
     ├── IllegalMove              a move that the table of states does not have; nothing was changed
@@ -35,6 +36,13 @@ from enum import StrEnum
 
 class WarrenerError(Exception):
     """The root of all errors that Warrener raises on purpose."""
+
+
+class ClientClosedError(WarrenerError, RuntimeError):
+    """A client was used after it had been closed."""
+
+    def __init__(self, message: str = "the client is closed; create a new client to send more requests") -> None:
+        super().__init__(message)
 
 
 class Refused(WarrenerError):

@@ -147,7 +147,7 @@ def test_a_client_that_is_closed_cancels_what_was_cancelled_and_leaves_the_rest(
         until_now((up.folder / "unwanted.begun").exists)
         until_now((up.folder / "wanted.begun").exists)
         unwanted.cancel()
-    with pytest.raises(RuntimeError, match="the client is closed, and makes no more calls"):
+    with pytest.raises(RuntimeError, match="the client is closed"):
         client.call("sums.add", a=1)
     with pytest.raises(GatewayUnavailable, match=r"the client was closed; run \w{16} goes on") as raised:
         wanted.result(1)

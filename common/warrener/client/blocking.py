@@ -38,7 +38,7 @@ from warrener.client.views.runs import (
     SubmittedRun,
 )
 from warrener.client.views.tasks import LogPage, NeedsPage, NeedView, TaskDetail, Waiting, WaitingPage, WholeLogPage
-from warrener.errors import GatewayUnavailable, Overloaded, Unavailable
+from warrener.errors import ClientClosedError, GatewayUnavailable, Overloaded, Unavailable
 from warrener.messages.run_ends import RunEnd
 from warrener.values.json_text import Json
 
@@ -238,7 +238,12 @@ class Client(Calling, DeploymentQuestions, Pages):
 
         Raises InvalidWorkflow if they do not fit, and Conflict for a run that is over.
         """
-        more = {"params": dict(params or {}), "priority": priority, "task": task, "fields": dict(fields or {})}
+        more = {
+            "params": requests.as_dict("params", params),
+            "priority": priority,
+            "task": task,
+            "fields": requests.as_dict("fields", fields),
+        }
         return answers.read(Intervened, self._ask(requests.intervene("change", run, reason, **more)))
 
     def add(self, run: str, workflow: Mapping[str, Json], *, reason: str = "") -> Intervened:
@@ -353,6 +358,8 @@ class Client(Calling, DeploymentQuestions, Pages):
     def _ask_once(self, ask: Ask) -> Json:
         import httpx
 
+        if self._http.is_closed:
+            raise ClientClosedError
         try:
             response = self._http.request(
                 ask.method, ask.path, params=ask.query, **ask.sent, timeout=httpx.Timeout(ask.timeout_s, pool=None)

@@ -10,7 +10,8 @@ from concurrent.futures import Future
 from threading import Lock
 from typing import TYPE_CHECKING, Any
 
-from warrener.client.requests import CLOSED, IN_FLIGHT
+from warrener.client.requests import IN_FLIGHT
+from warrener.errors import ClientClosedError
 from warrener.values.json_text import Json
 
 if TYPE_CHECKING:
@@ -70,7 +71,7 @@ class Calling:
 
         with self._starting:
             if self._is_closed:
-                raise RuntimeError(CLOSED)
+                raise ClientClosedError
             if self._thread is None:
                 self._thread = CallThread(self._connect())
             return self._thread

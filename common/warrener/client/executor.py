@@ -18,7 +18,7 @@ from typing import Any, TypeVar
 
 from warrener.client.calls import Arguments, Function
 from warrener.client.on_asyncio import AsyncClient
-from warrener.client.requests import CLOSED
+from warrener.errors import ClientClosedError
 from warrener.kinds import REGISTERED
 from warrener.values.json_text import Json
 
@@ -38,7 +38,7 @@ class CallThread:
     def call(self, function: Function, args: Arguments) -> futures.Future[Json]:
         with self._lock:  # after `close` nobody would answer
             if self._is_closed:
-                raise RuntimeError(CLOSED)
+                raise ClientClosedError
             return asyncio.run_coroutine_threadsafe(self._client.calls.call(function, args), self._loop)
 
     def map(self, function: Function, each: Iterator[Arguments], in_flight: int) -> Iterator[Json]:

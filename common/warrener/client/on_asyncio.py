@@ -33,7 +33,7 @@ from warrener.client.views.runs import (
     SubmittedRun,
 )
 from warrener.client.views.tasks import LogPage, NeedsPage, NeedView, TaskDetail, Waiting, WaitingPage, WholeLogPage
-from warrener.errors import GatewayUnavailable, Overloaded, Unavailable
+from warrener.errors import ClientClosedError, GatewayUnavailable, Overloaded, Unavailable
 from warrener.messages.run_ends import RunEnd
 from warrener.values.json_text import Json
 
@@ -228,7 +228,12 @@ class AsyncClient(AsyncCalling, AsyncDeploymentQuestions, AsyncPages):
 
         Raises InvalidWorkflow if they do not fit, and Conflict for a run that is over.
         """
-        more = {"params": dict(params or {}), "priority": priority, "task": task, "fields": dict(fields or {})}
+        more = {
+            "params": requests.as_dict("params", params),
+            "priority": priority,
+            "task": task,
+            "fields": requests.as_dict("fields", fields),
+        }
         return answers.read(Intervened, await self._ask(requests.intervene("change", run, reason, **more)))
 
     async def add(self, run: str, workflow: Mapping[str, Json], *, reason: str = "") -> Intervened:
@@ -345,6 +350,8 @@ class AsyncClient(AsyncCalling, AsyncDeploymentQuestions, AsyncPages):
     async def _ask_once(self, ask: Ask) -> Json:
         import httpx
 
+        if self._http.is_closed:
+            raise ClientClosedError
         try:
             response = await self._http.request(
                 ask.method, ask.path, params=ask.query, **ask.sent, timeout=httpx.Timeout(ask.timeout_s, pool=None)

@@ -37,7 +37,6 @@ _LARGE_BYTES = 512 * 1024
 LONG_POLL_S = 20.0
 IN_FLIGHT = 1_000
 """How many calls of a `map` are under way at a time, unless it is told otherwise."""
-CLOSED = "the client is closed, and makes no more calls"
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,9 +193,26 @@ def configure(name: str, value: str | None) -> Ask:
     return Ask("DELETE", path) if value is None else Ask("PUT", path, body={"value": value})
 
 
+def as_dict(argument: str, value: Mapping[str, Json] | None) -> dict[str, Json]:
+    """Copy an optional mapping that the caller passed.
+
+    Args:
+        argument: The name of the argument, for the error message.
+        value: What the caller passed.
+
+    Raises:
+        InvalidWorkflow: The value is neither a mapping nor None.
+    """
+    given: object = {} if value is None else value
+    if not isinstance(given, Mapping):
+        problem = f"{argument}: expected a dict of names and values, such as {{'day': 1}}, got {type(given).__name__}"
+        raise InvalidWorkflow([problem])
+    return dict(given)
+
+
 def one_run(params: Mapping[str, Json] | None, **fields: Any) -> RunAsked:
     """Check the request for a run, by the further fields of `RunAsked`; raises InvalidWorkflow."""
-    return checked({"params": dict(params or {}), **fields})
+    return checked({"params": as_dict("params", params), **fields})
 
 
 def checked(run: RunAsked | Mapping[str, Any]) -> RunAsked:

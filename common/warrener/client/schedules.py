@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from warrener.client.address import default_owner
 from warrener.client.answers import read
-from warrener.client.requests import Ask, definition_of, json_body, path_of
+from warrener.client.requests import Ask, as_dict, definition_of, json_body, path_of
 from warrener.client.views import LIMIT
 from warrener.client.views.runs import SubmittedRun
 from warrener.client.views.schedules import BackfillView, Deployed, FirePage, ScheduleDetail, ScheduleView
@@ -73,7 +73,7 @@ class ScheduleQuestions(ABC):
         key: str | None = None,
     ) -> SubmittedRun:
         """Start a run of a deployed workflow now; raises NotFound, and what `submit` raises."""
-        ask = _post(project, workflow, "trigger", params={**(params or {})}, key=key or token_hex(10))
+        ask = _post(project, workflow, "trigger", params=as_dict("params", params), key=key or token_hex(10))
         return read(SubmittedRun, self._ask(ask))
 
     def fires(
@@ -149,7 +149,7 @@ class AsyncScheduleQuestions(ABC):
         key: str | None = None,
     ) -> SubmittedRun:
         """Start a run of a deployed workflow now; raises NotFound, and what `submit` raises."""
-        ask = _post(project, workflow, "trigger", params={**(params or {})}, key=key or token_hex(10))
+        ask = _post(project, workflow, "trigger", params=as_dict("params", params), key=key or token_hex(10))
         return read(SubmittedRun, await self._ask(ask))
 
     async def fires(

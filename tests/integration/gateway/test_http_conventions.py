@@ -1,0 +1,59 @@
+"""The REST API follows HTTP's conventions, and the clients explain mistakes of their callers."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+
+import httpx
+import pytest
+
+from gateways import WORKFLOW
+from warrener import AsyncClient, Client, ClientClosedError, InvalidWorkflow
+
+
+async def test_allow_header_names_every_method_of_a_path(raw: httpx.AsyncClient) -> None:
+    documented = defaultdict(set)
+    for path, operations in (await raw.get("/openapi.json")).json()["paths"].items():
+        documented[re.sub(r"\{[^}]*\}", "1", path)] |= {method.upper() for method in operations}
+    assert documented["/runs"] == {"GET", "POST"}
+
+    for path, methods in documented.items():
+        response = await raw.request("TRACE", path)
+        assert response.status_code == 405, path
+        assert set(response.headers["allow"].split(", ")) >= methods, path
+    assert (await raw.delete("/runs")).headers["allow"] == "GET, POST, HEAD"
+
+
+@pytest.mark.parametrize("path", ["/health", "/runs", "/runs/0000000000000000"])
+async def test_head_is_get_without_the_body(raw: httpx.AsyncClient, path: str) -> None:
+    head, get = await raw.head(path), await raw.get(path)
+    assert (head.status_code, head.content) == (get.status_code, b"")
+    assert head.headers["content-length"] == get.headers["content-length"]
+
+
+@pytest.mark.parametrize("cursor", ["zzz", "", "\0", "z" * 17, "u" * 16])
+async def test_malformed_page_cursor_is_rejected(raw: httpx.AsyncClient, cursor: str) -> None:
+    response = await raw.get("/runs", params={"before": cursor})
+    assert response.status_code == 422
+    assert "expected the full id of a run" in response.json()["problems"][0]
+
+
+@pytest.mark.parametrize("params", ["x", ["ab"], 0])
+async def test_parameters_that_are_not_a_mapping_are_rejected(client: AsyncClient, params: object) -> None:
+    with pytest.raises(InvalidWorkflow, match="params: expected a dict"):
+        await client.submit(WORKFLOW, params)
+    with pytest.raises(InvalidWorkflow, match="params: expected a dict"):
+        await client.trigger("plots", params=params)
+
+
+async def test_closed_client_says_that_it_is_closed() -> None:
+    async with AsyncClient("unix:/nonexistent") as async_client:
+        pass
+    with pytest.raises(ClientClosedError):
+        await async_client.runs()
+
+    with Client("unix:/nonexistent") as client:
+        pass
+    with pytest.raises(ClientClosedError):
+        client.runs()
