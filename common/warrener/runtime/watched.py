@@ -29,6 +29,7 @@ async def watched(
     store: Store | None = None,
     gossip: Gossip | None = None,
     lives_of_gossip: bool = False,
+    extra_checks: Mapping[str, Check] | None = None,
 ) -> AsyncIterator[None]:
     """Watch over a program while the context lasts.
 
@@ -36,7 +37,7 @@ async def watched(
     BrokerUnavailable, with the program cancelled, when the program should be started anew.
     """
     dog = None if settings.broker.startswith("memory:") else Watchdog(broker, name, SystemRandom())
-    checks = _checks(broker, dog, store, gossip)
+    checks = {**_checks(broker, dog, store, gossip), **(extra_checks or {})}
     optional = frozenset() if lives_of_gossip else frozenset({"gossip"})
     with health_socket(settings, name) as sock:
         health = Health(program, name, checks, optional=optional, probe_age_s=dog.age_s if dog else lambda: None)

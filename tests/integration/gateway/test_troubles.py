@@ -37,6 +37,7 @@ async def test_without_the_store_it_answers_that_it_waits(tmp_path: Path) -> Non
         assert (answer.status_code, answer.headers["Retry-After"]) == (503, "2")
         assert "not reached its database yet" in answer.json()["problems"][0]
         assert (await raw.get("/health")).status_code == 503
+        assert (await raw.get("/workers")).status_code == 503  # A script that waits for workers must not submit yet.
 
 
 async def take_up(store: Store) -> int:

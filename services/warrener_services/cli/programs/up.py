@@ -9,6 +9,7 @@ import shlex
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from importlib import import_module
 from importlib.metadata import version
 from pathlib import Path
@@ -125,9 +126,10 @@ def _write(file: TextIO, text: str) -> None:
 async def _together(settings: Settings, apps: Sequence[Worker], frameworks: Sequence[FrameworkPerformer]) -> None:
     """Run the programs. At the end the workers stop first, so that schedulers hear their last reports."""
     quiet = settings.model_copy(update={"health": OFF})  # all programs of a process share its health
+    check_ready = partial(_check_ready, settings, len(_WORKERS) + len(apps) + len(frameworks))
     async with (
         open_broker(BROKER, name="up") as broker,  # the broker lives while programs come and go
-        watched(settings, "up", "up", broker=broker),
+        watched(settings, "up", "up", broker=broker, extra_checks={"services": check_ready}),
         asyncio.TaskGroup() as services,
     ):
         programs = [services.create_task(_run(name, quiet), name=name) for name in _SERVICES]
@@ -164,6 +166,12 @@ async def _greet(settings: Settings, apps: Sequence[Worker], frameworks: Sequenc
     for line in greeting(settings, apps, frameworks):
         say(line)
     sys.stdout.flush()
+
+
+async def _check_ready(settings: Settings, expected_workers: int) -> str:
+    """Return what is not ready, or an empty string once runs can be submitted and executed."""
+    async with AsyncClient(settings.listen_url, token=settings.token) as client:
+        return "" if await _works(client, expected_workers) else "the gateway or a worker is not ready yet"
 
 
 async def _works(client: AsyncClient, expected: int) -> bool:

@@ -33,6 +33,7 @@ async def workers(gateway: TheGateway) -> Sequence[WorkerView]:
 
     A worker is `silent` if it was not heard for 35 s, and `gone` if it said goodbye; `note` says what is wrong.
     """
+    gateway.known_shards()  # Scripts wait for the workers and then submit, so list none before submissions work.
     now = gateway.clock.now()
     heard = gateway.roll.call(now)
     try:
