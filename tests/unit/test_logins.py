@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from urllib.parse import quote
+
 import pytest
 
+from warrener.brokers.amqp_place import read_place
 from warrener.errors import InvalidSettings
 from warrener.gossips.deployment import deployment_of
 from warrener.rules.alerts import redacted
@@ -71,3 +74,13 @@ def test_a_broker_whose_login_cannot_be_read_is_not_told():
 @pytest.mark.parametrize("text", ['{"url":"http://h:80","dir":"/a","password":"%s"}', "http://h:80?password=%s"])
 def test_a_url_before_another_secret_does_not_cut_it(text):
     assert redacted(text % "se/sa@me") == text % "***"
+
+
+@pytest.mark.parametrize("password", ["ses/ame", "80/ame", "ses?ame", "80?ame", "ses#ame", "80#ame", "ses@am/e"])
+def test_broker_password_with_reserved_characters_gets_advice_to_encode_it(password):
+    with pytest.raises(InvalidSettings, match="need percent-encoding: write / as %2F") as caught:
+        read_place(f"amqp://doe:{password}@mq/vhost")
+    assert password not in str(caught.value)
+
+    (url,) = read_place(f"amqp://doe:{quote(password, safe='')}@mq/vhost").urls
+    assert (url.host, url.password) == ("mq", password)

@@ -15,6 +15,10 @@ from warrener.errors import InvalidSettings
 _FORM = (
     "give amqp://user:password@host:port/vhost, for a cluster amqp://user:password@one,two,three/vhost?queues=quorum"
 )
+_ENCODING = (
+    "Special characters in the user name, password or virtual host need percent-encoding:"
+    " write / as %2F, @ as %40, : as %3A, ? as %3F, # as %23 and % as %25"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +45,10 @@ def read_place(text: str) -> Nodes:
     except ValueError:
         urls = []  # its text may quote the password: the cause is not kept
     if scheme not in ("amqp", "amqps") or not urls or not all(url.host for url in urls):
-        raise InvalidSettings(f"WARRENER_BROKER is no URL of RabbitMQ; {_FORM}")
+        raise InvalidSettings(f"WARRENER_BROKER is not a valid RabbitMQ URL; {_FORM}. {_ENCODING}")
+    if "@" in path or "@" in query.partition("=")[0] or "#" in authority:
+        # `amqp://me:12/34@host/` parses as the host `me`, and connection errors would then show part of the password.
+        raise InvalidSettings(f"WARRENER_BROKER has an @ after its host name. {_ENCODING}")
     queues = urls[0].query.get("queues", "classic")
     if queues not in ("classic", "quorum"):
         raise InvalidSettings(f"WARRENER_BROKER: queues={queues} is neither classic nor quorum; {_FORM}")
