@@ -19,7 +19,7 @@ _DURATION = r"^\s*(\d+(\.\d+)?\s*|(\d+(\.\d+)?\s*(ms|s|m|h|d)\s*)+)$"
 _SIZE = r"^\s*\d+(\.\d+)?\s*[kKmMgGtTpP]?[iI]?[bB]?\s*$"
 _AMOUNT: Schema = {"type": ["integer", "string"], "examples": ["500MB", "4GiB"]}
 _TEMPLATE: Schema = {"type": "string", "pattern": r"\{\{"}
-_NAME = "^[A-Za-z0-9]([A-Za-z0-9_-]{0,126}[A-Za-z0-9])?$"
+_NAME = "^[A-Za-z0-9]([A-Za-z0-9._-]{0,126}[A-Za-z0-9])?$"
 
 
 def json_schema() -> Schema:

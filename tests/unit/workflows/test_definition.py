@@ -52,7 +52,7 @@ def only_problem(tasks, **top):
     return found[0]
 
 
-TASK_NAME_RULE = "a task's name has 1 to 128 letters, digits, - and _, and begins and ends with a letter or digit"
+TASK_NAME_RULE = "a task's name has 1 to 128 letters, digits, dots, - and _, and begins and ends with a letter or digit"
 WEATHER = {
     "workflow": "seattle-weather",
     "version": "1",

@@ -30,8 +30,8 @@ from warrener.workflows.templates.filters import check_cpu_limit
 from warrener.workflows.templates.grammar import OPEN
 
 _TASK_NAME = NameRule(
-    re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9_-]{0,126}[A-Za-z0-9])?"),
-    "a task's name has 1 to 128 letters, digits, - and _, and begins and ends with a letter or digit",
+    re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._-]{0,126}[A-Za-z0-9])?"),
+    "a task's name has 1 to 128 letters, digits, dots, - and _, and begins and ends with a letter or digit",
 )
 _KINDS = (*(kind.value for kind in Kind if kind is not Kind.APPROVE), FRAMEWORK)
 _ONCE = {Kind.SWITCH: "a switch chooses", Kind.APPROVE: "a person is asked"}

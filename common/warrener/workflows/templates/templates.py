@@ -46,7 +46,7 @@ _BLOCK = re.compile(
 )
 _BRACES = re.compile(r"\{\{(?:[^{}]|\{[^{}]*+\})*+\}\}")
 _NAME = re.compile(r"(?<![\w.$])(\w++)([.\[]?)")
-_HYPHEN = re.compile(r"\btasks\.(\w+-[\w-]+)")
+_HYPHEN = re.compile(r"\btasks\.(\w+-[\w-]+(?:\.\d[\w-]*)*)")
 
 
 @dataclass(frozen=True, slots=True)
