@@ -9,8 +9,6 @@ from collections.abc import Mapping, Sequence
 from functools import cache
 from pathlib import Path
 
-import pytest
-
 from trials.servers.slurm import SlurmServer
 from warrener.targets.batch.reach import Here, Reach
 from warrener.targets.batch.submitting import BatchPatience
@@ -31,9 +29,7 @@ def has_slurm(*more: str) -> bool:
 
 @cache
 def shared_slurm() -> SlurmServer:
-    """Start a Slurm that ends with this process; skip the test where that is impossible."""
-    if not has_slurm():
-        pytest.skip("Slurm is not there; as root, run: scripts/setup cluster")
+    """Start a Slurm that ends with this process. Tests get it from the `slurm` fixture."""
     folder = Path(tempfile.mkdtemp(prefix="warrener-slurm-"))
     folder.chmod(0o755)
     server = SlurmServer(folder, cpus=64, more={"MessageTimeout": 2})

@@ -15,10 +15,16 @@ import pytest
 import structlog
 from hypothesis import settings
 
+from batch_systems import shared_slurm
+from external_servers import POSTGRESQL_URL, RABBITMQ_URL, temporary_database, temporary_vhost
 from rig import Hand, Rig
+from sampling import SEED
+from ssh_servers import shared_sshd
 from trials.servers.postgresql import PostgreSQLServer
 from trials.servers.rabbitmq import RABBITMQ_4, RabbitMQNode
 from trials.servers.serf import SerfAgent
+from trials.servers.slurm import SlurmServer
+from trials.servers.sshd import SshServer
 from warrener.kinds import Kind
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -33,12 +39,18 @@ structlog.configure(
     ]
 )
 # Speed is measured by benchmarks: a busy machine fails no property.
-settings.register_profile("warrener", deadline=None)
+settings.register_profile("warrener", deadline=None, database=None)
 settings.load_profile("warrener")
 
 _COMPUTES = Path(__file__).with_name("unit")
 os.environ.pop("COLUMNS", None)  # of pytest-xdist; the lines of commands would be cut
 os.environ.setdefault("WARRENER_HONOUR_LOAD", "false")  # the machine of the tests may be as busy as it likes
+
+
+def pytest_cmdline_main(config: pytest.Config) -> None:
+    """Let Hypothesis use the suite's seed, so that a run of the tests can be repeated."""
+    if config.option.hypothesis_seed is None:
+        config.option.hypothesis_seed = SEED
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -55,6 +67,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 def pytest_collection_finish() -> None:
     """Spare each collection of garbage its look through all modules and thousands of tests."""
     gc.freeze()
+    gc.set_threshold(20_000, 20, 20)  # With the default, the collector runs after every 700 allocations.
 
 
 @pytest.fixture(scope="session")
@@ -69,16 +82,19 @@ def rabbitmq(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitMQNode]
 
 
 @pytest.fixture
-def amqp_url(rabbitmq: RabbitMQNode) -> str:
-    """Give the test a virtual host of its own: no queue of another test is there."""
-    return rabbitmq.fresh_vhost()
+def amqp_url(request: pytest.FixtureRequest) -> Iterator[str]:
+    """Give the test its own empty virtual host, on the user's server if there is one and the test can do with it."""
+    external_url = os.environ.get(RABBITMQ_URL)
+    if external_url and "rabbitmq" not in request.fixturenames:
+        with temporary_vhost(external_url) as url:
+            yield url
+    else:
+        yield request.getfixturevalue("rabbitmq").fresh_vhost()
 
 
 @pytest.fixture(scope="session")
 def rabbitmq4(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitMQNode]:
-    """Lend one node of RabbitMQ 4.0 to all tests; skips, with the reason, where it cannot be run."""
-    if reason := RABBITMQ_4.missing():
-        pytest.skip(reason)
+    """Lend one node of RabbitMQ 4.0 to all tests."""
     node = RabbitMQNode(tmp_path_factory.mktemp("rabbitmq4"), RABBITMQ_4)
     try:
         node.start()
@@ -107,11 +123,17 @@ def postgresql() -> Iterator[PostgreSQLServer]:
 
 
 @pytest.fixture
-def postgresql_url(postgresql: PostgreSQLServer) -> Iterator[str]:
-    """Give the test an empty database of its own."""
-    url = postgresql.create_database()
-    yield url
-    postgresql.drop_database(url)
+def postgresql_url(request: pytest.FixtureRequest) -> Iterator[str]:
+    """Give the test its own empty database, on the user's server if there is one and the test can do with it."""
+    external_url = os.environ.get(POSTGRESQL_URL)
+    if external_url and "postgresql" not in request.fixturenames:
+        with temporary_database(external_url) as url:
+            yield url
+    else:
+        server = request.getfixturevalue("postgresql")
+        url = server.create_database()
+        yield url
+        server.drop_database(url)
 
 
 @pytest.fixture(scope="session")
@@ -123,6 +145,18 @@ def serf_agent(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SerfAgent]:
         yield agent
     finally:
         agent.stop()
+
+
+@pytest.fixture(scope="session")
+def slurm() -> SlurmServer:
+    """Provide the Slurm cluster that the tests of this process share."""
+    return shared_slurm()
+
+
+@pytest.fixture(scope="session")
+def sshd() -> SshServer:
+    """Provide the SSH server that the tests of this process share."""
+    return shared_sshd()
 
 
 @pytest.fixture

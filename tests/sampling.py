@@ -1,4 +1,7 @@
-"""What takes long is sampled, another part for each seed; `TEST_ALL=1` (`scripts/trials tests`) has all."""
+"""The seed of the test suite, and samples of parameter lists that would take too long in full.
+
+The seed is fixed unless `TEST_SEED` is set. `TEST_ALL=1` (as in `scripts/trials tests`) turns sampling off.
+"""
 
 from __future__ import annotations
 
@@ -10,10 +13,10 @@ from typing import TypeVar
 T = TypeVar("T")
 
 ALL = bool(os.environ.get("TEST_ALL"))
-_SEED = os.environ.get("TEST_SEED", "0")
+SEED = int(os.environ.get("TEST_SEED") or 0)
 
 
 def some(values: Collection[T], number: int) -> list[T]:
     """Choose so many of what a test could be run with, in their order."""
-    chosen = set(Random(_SEED).sample(range(len(values)), min(number, len(values))))
+    chosen = set(Random(SEED).sample(range(len(values)), min(number, len(values))))
     return [value for place, value in enumerate(values) if ALL or place in chosen]

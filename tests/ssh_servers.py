@@ -12,8 +12,6 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-import pytest
-
 from trials.servers.sshd import SshServer
 from warrener.settings import Settings
 from warrener.ssh.hosts import SshHosts
@@ -52,8 +50,6 @@ def replaced(server: SshServer, program: str, script: str) -> Iterator[None]:
 
 
 def _new_folder() -> Path:
-    if not Path("/usr/sbin/sshd").exists():
-        pytest.skip("an SSH server is not there; as root, run: scripts/setup cluster")
     folder = Path(tempfile.mkdtemp(prefix="warrener-sshd-"))
     folder.chmod(0o755)
     return folder

@@ -20,7 +20,7 @@ PROGRAMS = ("scheduler", "job_submission", "gateway")
 WORKFLOW = "workflow: w\ntasks: {a: {job: {argv: ['true']}}}\n"
 NO_UTF8 = "no utf-8"
 
-pytestmark = [pytest.mark.rabbitmq, pytest.mark.postgresql]
+pytestmark = [pytest.mark.slow, pytest.mark.rabbitmq, pytest.mark.postgresql]
 
 
 @pytest.fixture(scope="module")

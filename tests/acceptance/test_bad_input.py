@@ -12,6 +12,8 @@ import pytest
 
 from terminal import Terminal
 
+pytestmark = pytest.mark.slow
+
 APP = """\
 import warrener
 
@@ -204,7 +206,7 @@ def test_wrong_settings_are_named(offline: Stranger) -> None:
     assert "warrener keys" in offline.refused(
         "serve", "scheduler", WARRENER_BROKER="amqp://127.0.0.1:1/", WARRENER_KEYS="none"
     )
-    assert "WARRENER_BROKER is no URL" in offline.refused("serve", "env_setup", WARRENER_BROKER="amqp://a:b@h:99999/")
+    assert "is not a valid RabbitMQ URL" in offline.refused("serve", "env_setup", WARRENER_BROKER="amqp://a:b@h:99999/")
     assert "WARRENER_BROKER is not set" in offline.refused("serve", "scheduler")
 
 

@@ -11,11 +11,10 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
-from random import SystemRandom
 
 import pytest
 
-from sampling import some
+from sampling import SEED, some
 from trials.servers.hosts import missing
 from waiting import until_now
 
@@ -24,6 +23,7 @@ WHY_NOT = missing()
 
 pytestmark = [
     pytest.mark.slow,
+    pytest.mark.root,
     pytest.mark.rabbitmq,
     pytest.mark.postgresql,
     pytest.mark.serf,
@@ -69,10 +69,9 @@ def living(folder: Path) -> list[str]:
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("campaign", some(["kills", "mixed", "batch"], 1))
 def test_a_small_campaign_finds_nothing_lost_doubled_stuck_or_unexpected(campaign: str, open_folder: Path) -> None:
-    seed = int(os.environ.get("TEST_SEED") or SystemRandom().randrange(10**6))
-    process = start(open_folder / "c", campaign, "--short", "--trials", "8", "--seed", str(seed))
+    process = start(open_folder / "c", campaign, "--short", "--trials", "8", "--seed", str(SEED))
     out, err = process.communicate()
-    about = f"TEST_SEED={seed}\n{err}"
+    about = f"TEST_SEED={SEED}\n{err}"
     assert out, about
     said = json.loads(out)
     wrong = {kind: said[kind] for kind in ("lost", "doubled", "stuck", "unexpected")}

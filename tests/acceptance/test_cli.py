@@ -18,6 +18,8 @@ import pytest
 
 from terminal import WARRENER, Terminal
 
+pytestmark = pytest.mark.slow
+
 HELLO = """\
 workflow: hello
 params:

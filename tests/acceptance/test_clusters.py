@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from batch_systems import shared_slurm
 from ssh_servers import shared_sshd
 from terminal import Terminal, until_ready
+from trials.servers.slurm import SlurmServer
+from trials.servers.sshd import SshServer
 from trials.servers.stack import Fleet
 from waiting import until_now
 from warrener import Client, InvalidWorkflow, Workflow
@@ -91,13 +92,13 @@ PLACES = {
 
 
 @pytest.fixture
-def terminal(request: pytest.FixtureRequest, tmp_path: Path) -> Terminal:
-    terminal, cluster = Terminal.at(tmp_path), shared_slurm().env if "slurm" in request.param else {}
+def terminal(request: pytest.FixtureRequest, tmp_path: Path, sshd: SshServer, slurm: SlurmServer) -> Terminal:
+    terminal, cluster = Terminal.at(tmp_path), slurm.env if "slurm" in request.param else {}
     python = tmp_path / "python"  # a login by SSH does not know the private Slurm
     python.write_text("\n".join(["#!/bin/sh", *(f"export {name}='{value}'" for name, value in cluster.items())]))
     python.write_text(f'{python.read_text()}\nexec {sys.executable} "$@"\n')
     python.chmod(0o755)
-    terminal.environment.update(cluster, WARRENER_SSH=str(shared_sshd().client))
+    terminal.environment.update(cluster, WARRENER_SSH=str(sshd.client))
     terminal.environment.update(PLACES[request.param](tmp_path), WARRENER_SLOTS="50", WARRENER_JOBS_PYTHON=str(python))
     (tmp_path / "count.yaml").write_text(COUNT)
     return terminal
@@ -138,19 +139,19 @@ def test_a_workflow_that_names_its_files_gives_the_same_everywhere(terminal: Ter
 
 
 @pytest.mark.rabbitmq
-def test_it_gives_the_same_on_sites_that_share_no_folder(tmp_path: Path) -> None:
+def test_it_gives_the_same_on_sites_that_share_no_folder(tmp_path: Path, slurm: SlurmServer, sshd: SshServer) -> None:
     (tmp_path / "words").write_text("b\nc\na\n")
     text = FILES.replace("file:words", f"file:{tmp_path}/words").replace("[bring]", "[bring]\n    site: west")
     text = text.replace("inputs: [data, done]", "inputs: [data, done]\n      target: hpc")
     text = text.replace("[go-on]", "[go-on]\n    site: west")
     with Fleet(tmp_path, database="sqlite", settings={"WARRENER_STAGE_ROOTS": str(tmp_path)}) as fleet:
         fleet.start("scheduler", "gateway", "data_staging")
-        hpc = {"WARRENER_TARGET": "hpc", "WARRENER_BATCH_SYSTEM": "slurm", **shared_slurm().env}
+        hpc = {"WARRENER_TARGET": "hpc", "WARRENER_BATCH_SYSTEM": "slurm", **slurm.env}
         for site, more in ("west", {}), ("login", hpc):
             fleet.run(
                 site, [sys.executable, "-m", "warrener_services.job_submission"], **more,
-                WARRENER_SITE=site, WARRENER_SITE_ROOT=str(tmp_path / site), WARRENER_SSH=str(shared_sshd().client),
-                WARRENER_OTHER_SITES=f"local=ssh://127.0.0.1:{shared_sshd().port}{fleet.state}/site",
+                WARRENER_SITE=site, WARRENER_SITE_ROOT=str(tmp_path / site), WARRENER_SSH=str(sshd.client),
+                WARRENER_OTHER_SITES=f"local=ssh://127.0.0.1:{sshd.port}{fleet.state}/site",
                 WARRENER_OTHER_SITES_PYTHON=sys.executable,
             )  # fmt: skip
         fleet.wait_until("gateway", (fleet.state / "gateway.sock").exists)
@@ -187,10 +188,10 @@ tasks:
 """
 
 
-def test_users_name_what_admins_have_described_of_a_cluster(tmp_path: Path) -> None:
+def test_users_name_what_admins_have_described_of_a_cluster(tmp_path: Path, slurm: SlurmServer) -> None:
     terminal = Terminal.at(tmp_path)
-    shared_slurm().run("scontrol", "create", "PartitionName=large", "Nodes=ALL", "State=UP")
-    terminal.environment.update(shared_slurm().env, WARRENER_BATCH_SYSTEM="slurm", WARRENER_TARGET="hpc")
+    slurm.run("scontrol", "create", "PartitionName=large", "Nodes=ALL", "State=UP")
+    terminal.environment.update(slurm.env, WARRENER_BATCH_SYSTEM="slurm", WARRENER_TARGET="hpc")
     (tmp_path / "targets.yaml").write_text(TARGETS)
     (tmp_path / "named.yaml").write_text(NAMED)
     (tmp_path / "wrong.yaml").write_text(NAMED.replace("partition: large", "partition: small"))

@@ -11,6 +11,8 @@ import pytest
 from terminal import Terminal
 from warrener import Client, Workflow
 
+pytestmark = pytest.mark.slow
+
 COURSE = """\
 workflow: course
 params: {items: [1, 2, 3, 4, 5]}

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from random import Random, SystemRandom
+from random import Random
 from typing import Any
 
 import pytest
@@ -17,7 +16,7 @@ import pytest
 import warrener.worker  # noqa: F401 - registers its points
 import warrener_services.gateway.intending  # registers its point
 import warrener_services.scheduler.loop.crash_points  # noqa: F401 - registers its points
-from sampling import some
+from sampling import SEED, some
 from simulation.stranger import ODD
 from trials.load import workflows
 from trials.load.requests import Load
@@ -40,7 +39,6 @@ from warrener.stores import open_store
 
 RUNS = 12
 CRASH_WITHIN_S, END_WITHIN_S = 45.0, 40.0
-SEED = int(os.environ.get("TEST_SEED") or SystemRandom().randrange(10**6))
 SETTINGS = {**PACE, "WARRENER_LEASE": "3s", "WARRENER_ORDER_TIMEOUT": "6s"}
 FIRST_PASS_ONLY = ("scheduler.taken", "scheduler.loaded", "scheduler.leaving")
 

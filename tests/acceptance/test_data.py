@@ -20,6 +20,8 @@ from terminal import Terminal
 from waiting import until_now
 from warrener import Client, Refused
 
+pytestmark = pytest.mark.slow
+
 TOKEN, SECRET = "0123456789abcdefghijklmnopqrstuvwxyz", b"between us"
 DOCS = Path(__file__).parents[2] / "docs"
 

@@ -10,13 +10,14 @@ import sys
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
-from random import Random, SystemRandom
+from random import Random
 from typing import Any
 
 import pytest
 import pytest_asyncio
 
 import waiting
+from sampling import SEED
 from trials.load.requests import Load
 from trials.storm.campaign import LONG_JOBS, watched
 from trials.storm.places import FleetPlace
@@ -26,7 +27,6 @@ from warrener.client.views.fleet import WorkerView
 from warrener.client.views.tasks import TaskDetail
 from warrener.errors import NotFound, Unavailable
 
-SEED = int(os.environ.get("TEST_SEED") or SystemRandom().randrange(10**6))
 RATE_PER_S = 2.0
 WITHIN_S = 120.0  # on a machine that may be busy
 SETTINGS = {"WARRENER_SLOTS": "8", "WARRENER_HONOUR_LOAD": "false", "WARRENER_HOST": "node7"}
@@ -123,7 +123,7 @@ async def test_a_rolling_restart_of_everything_loses_and_doubles_nothing(place: 
 async def test_on_lost_says_what_becomes_of_the_work_of_a_killed_worker(
     place: FleetPlace, client: AsyncClient, tmp_path: Path
 ) -> None:
-    mark, go = f"11{SEED}.5", tmp_path / "go"
+    mark, go = f"11{os.getpid()}.5", tmp_path / "go"
     wait = {"shell": f"while [ ! -e {go} ]; do sleep 0.1; done; echo done"}
     run = await client.submit(
         {
@@ -161,7 +161,7 @@ async def test_on_lost_says_what_becomes_of_the_work_of_a_killed_worker(
 async def test_a_job_that_died_with_its_host_is_begun_anew_and_costs_no_retry(
     place: FleetPlace, client: AsyncClient
 ) -> None:
-    mark = f"13{SEED}.5"
+    mark = f"13{os.getpid()}.5"
     job = {"shell": f"[ $WARRENER_ATTEMPT -gt 1 ] || exec sleep {mark}; echo $WARRENER_ATTEMPT >$WARRENER_OUTPUT"}
     run = await client.submit({"workflow": "restarted", "tasks": {"job": {"job": job}}})
     (command,) = await until(_sleeping(mark), bool)
@@ -185,7 +185,7 @@ def _sleeping(mark: str) -> Callable[[], Any]:
 async def test_a_frozen_worker_is_fenced_and_what_it_says_late_is_not_applied(
     place: FleetPlace, client: AsyncClient, tmp_path: Path
 ) -> None:
-    mark, tries = f"12{SEED}.5", tmp_path / "tries"
+    mark, tries = f"12{os.getpid()}.5", tmp_path / "tries"
     script = f'echo "$WARRENER_ATTEMPT" >> {tries}; [ "$WARRENER_ATTEMPT" != 1 ] || exec sleep {mark}'
     run = await client.submit({"workflow": "frozen", "tasks": {"job": {"job": {"shell": script}, "lease": "8s"}}})
     running = await state_of(client, run.id, "job", "running")

@@ -12,6 +12,8 @@ import pytest
 from terminal import Terminal
 from waiting import until_now
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def terminal() -> Iterator[Terminal]:

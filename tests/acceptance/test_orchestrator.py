@@ -8,15 +8,13 @@ import sys
 
 import pytest
 
-from batch_systems import shared_slurm
-from ssh_servers import shared_sshd
+ON_A_CLUSTER = pytest.param(
+    "slurm", marks=[pytest.mark.slurm, pytest.mark.ssh, pytest.mark.rabbitmq, pytest.mark.postgresql]
+)
 
 
-@pytest.mark.parametrize("shape", ["branches", "classes", "maps", "slurm"])
+@pytest.mark.parametrize("shape", ["branches", "classes", "maps", ON_A_CLUSTER])
 def test_every_run_of_a_shape_is_accounted_for(shape: str) -> None:
-    if shape == "slurm":
-        shared_slurm()
-        shared_sshd()
     command = [sys.executable, "-m", "trials.orchestrator", "--on", "embedded", "--runs", "5", "--shape", shape]
     done = subprocess.run([*command, "--fail", "0.5"], capture_output=True, text=True, timeout=300, check=False)
     assert done.returncode == 0, done.stderr

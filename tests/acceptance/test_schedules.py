@@ -5,8 +5,12 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import pytest
+
 from terminal import Terminal
 from waiting import until_now
+
+pytestmark = pytest.mark.slow
 
 BEAT = """\
 workflow: beat

@@ -10,6 +10,8 @@ import pytest
 from terminal import Terminal
 from waiting import until_now
 
+pytestmark = pytest.mark.slow
+
 TRAIN = """\
 workflow: train
 tasks:

@@ -10,10 +10,11 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from datetime import datetime
 from pathlib import Path
-from random import Random, SystemRandom
+from random import Random
 
 import pytest
 
+from sampling import SEED
 from trials.load.deploying import deploy
 from trials.load.requests import Load
 from trials.record.history import History, now_s
@@ -32,7 +33,6 @@ JOINED_WITHIN_S = 60.0  # with the start of a process, on a machine that may be 
 RATE_PER_S = 4.0
 IN_FLIGHT = 12
 """How much work starts before the next step: some of it under every scheduler."""
-SEED = int(os.environ.get("TEST_SEED") or SystemRandom().randrange(10**6))
 SETTINGS = {**PACE, "WARRENER_SHARD_LEASE": f"{Settings.model_fields['shard_lease'].default.total_seconds():g}s"}
 """With the lease that people have."""
 THREE = ("scheduler", "scheduler@2", "scheduler@3")

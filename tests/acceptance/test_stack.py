@@ -17,12 +17,12 @@ from random import SystemRandom
 
 import pytest
 
+from sampling import SEED
 from trials.servers.process import FleetError, Process
 from trials.stack.engine import Engine, StackError
 
 ROOT = Path(__file__).parents[2]
 DATA = Path(os.environ.get("STACK_DOCKER_DATA", "/var/lib/docker"))
-SEED = os.environ.get("TEST_SEED") or str(SystemRandom().randrange(10**6))
 IMAGES = ("rabbitmq:4-management", "postgres:17", os.environ.get("STACK_BASE", "python:3.11-slim-bookworm"))
 
 
@@ -110,7 +110,7 @@ def test_the_stack_comes_up_and_loses_and_doubles_nothing_under_faults(stack: En
     assert asked.returncode == 0, asked.stdout + asked.stderr
     assert "Subject: [warrener] Test" in _stack("mail").stdout
 
-    trial = _stack("test", "--short", "--no-build", "--seed", SEED)
+    trial = _stack("test", "--short", "--no-build", "--seed", str(SEED))
     print(trial.stdout)  # noqa: T201 - worth having in the report
     assert trial.returncode == 0, f"--seed {SEED}\n{trial.stdout}{trial.stderr}"
     assert "every run is accounted for" in trial.stdout

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import tempfile
 from pathlib import Path
-from random import SystemRandom
 
 import pytest
 
-from sampling import ALL
+from sampling import ALL, SEED
 from trials.storm.campaign import storm_on
 
 KILLS = 20 if ALL else 8
@@ -23,12 +21,11 @@ RATE_PER_S = 3.0
 @pytest.mark.postgresql
 @pytest.mark.parametrize("where", ["fleet", "embedded"])
 async def test_a_storm_of_kills_loses_and_doubles_nothing(where: str) -> None:
-    seed = int(os.environ.get("TEST_SEED") or SystemRandom().randrange(10**6))
     folder = Path(tempfile.mkdtemp(prefix=f"warrener-storm-{where}-"))
     folder.chmod(0o755)
-    about = f"TEST_SEED={seed}, logs in {folder}"
+    about = f"TEST_SEED={SEED}, logs in {folder}"
     print(about)  # noqa: T201 - also when the test is ended from outside
-    verdict = await storm_on(where, folder, kills=KILLS, seed=seed, rate=RATE_PER_S, within_s=330)
+    verdict = await storm_on(where, folder, kills=KILLS, seed=SEED, rate=RATE_PER_S, within_s=330)
     print(verdict.table())  # noqa: T201 - worth having in the report
     assert not verdict.complaints, "\n".join([about, *verdict.complaints])
     assert verdict.trials == KILLS, about

@@ -19,6 +19,8 @@ from warrener import Client
 from warrener.client.views.runs import RunDetail
 from warrener.errors import Unavailable
 
+pytestmark = pytest.mark.slow
+
 APP = """\
 import os
 import time

@@ -44,7 +44,15 @@ _ON_QUORUM = {
 """What quorum queues do not promise; nothing but the order of the urgent rests on it."""
 
 
-@pytest.fixture(params=["memory", "simulated", *(pytest.param(name, marks=pytest.mark.rabbitmq) for name in _SERVERS)])
+@pytest.fixture(
+    params=[
+        "memory",
+        "simulated",
+        pytest.param("rabbitmq", marks=pytest.mark.rabbitmq),
+        pytest.param("rabbitmq4", marks=pytest.mark.rabbitmq4),
+        pytest.param("quorum", marks=pytest.mark.rabbitmq4),
+    ]
+)
 async def connect(request: pytest.FixtureRequest) -> AsyncIterator[Connect]:
     """Connect to one and the same empty broker as often as wanted."""
     made: list[Broker] = []

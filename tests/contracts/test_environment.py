@@ -17,6 +17,8 @@ from warrener.environments.venv import Builder, VenvEnvironment
 from warrener.errors import Cause, TaskFailed
 from warrener.workflows.sections import EnvSection
 
+pytestmark = pytest.mark.integration
+
 LOCK = "six==1.16.0 --hash=sha256:8abb2f1d86890a2dfb989f9a77cfcfd3e47c2a354b01111771326f8aa26e0254\n"
 SIX = EnvSection.model_validate({"requirements": ["six==1.16.0"]})
 BUILDERS: tuple[Builder, ...] = ("uv", "pip")

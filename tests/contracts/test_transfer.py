@@ -122,7 +122,10 @@ async def place_of(scheme: str, folder: Path) -> AsyncIterator[Place]:
             yield Place(scheme, server, transfer, site.run_folder(RUN))
 
 
-@pytest.fixture(params=SCHEMES)
+SCHEME_PARAMS = [pytest.param(one, marks=pytest.mark.ssh if one in ("sftp", "scp") else ()) for one in SCHEMES]
+
+
+@pytest.fixture(params=SCHEME_PARAMS)
 async def place(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Place]:
     async with place_of(request.param, tmp_path) as made:
         yield made
@@ -252,7 +255,7 @@ async def test_an_open_file_is_read_from_any_byte_on(place: Place, begin: int) -
 Url = Callable[[str], str]
 
 
-@pytest.fixture(params=[*SCHEMES, "the run's own"])
+@pytest.fixture(params=[*SCHEME_PARAMS, "the run's own"])
 async def with_folders(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[tuple[Folders, Url]]:
     """An implementation of `Folders`, and the way from a name to its place there."""
     if request.param not in SCHEMES:

@@ -14,9 +14,10 @@ from attempts import ENV, REF, end_of, is_running, printed, shell, start
 from batch_systems import QUICK, batch_target, shared_slurm
 from jobs import Worker
 from sampling import some
-from ssh_servers import close_hosts, remote_target, shared_sshd
+from ssh_servers import close_hosts, remote_target
 from trials.servers.process import aside
 from trials.servers.slurm import SlurmServer
+from trials.servers.sshd import SshServer
 from waiting import until
 from warrener.errors import Cause, TaskFailed
 from warrener.ids import AttemptRef
@@ -229,16 +230,18 @@ async def test_the_progress_of_an_attempt_says_for_what_it_waits(slurm, tmp_path
     assert await performing == {"exit_code": 0}
 
 
-async def test_secrets_reach_a_job_that_begins_after_its_worker_was_cut_off(slurm, job, tmp_path) -> None:
+async def test_secrets_reach_a_job_that_begins_after_its_worker_was_cut_off(
+    sshd: SshServer, slurm, job, tmp_path
+) -> None:
     said = {
         "root": str(tmp_path / "site"), "batch_system": "slurm", "options": ["--hold"], "env": slurm.env,
         "patience": QUICK._asdict(), "heeds_s": 0.1,
     }  # fmt: skip
-    target = remote_target(shared_sshd().client, shared_sshd().port, said)
+    target = remote_target(sshd.client, sshd.port, said)
     started = await start(target, job("echo ${#PASSWORD}", secrets={"PASSWORD": "canary"}))
     await wait_for(target, started, "is held there")
-    shared_sshd().drop()
-    shared_sshd().start()
+    sshd.drop()
+    sshd.start()
     rows = await Here(slurm.env).ask(Slurm().look())
     assert not isinstance(rows, CannotTell)
     slurm.run("scontrol", "release", next(row.batch_id for row in rows if row.phase in ("waiting", "held")))

@@ -112,10 +112,8 @@ async def give_back_for_ever(subscription: Subscription) -> None:
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def rabbitmq_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Lend three nodes to the tests of this module."""
-    if reason := RABBITMQ_4.missing():
-        pytest.skip(reason)
     with Cluster(tmp_path_factory.mktemp("cluster"), RABBITMQ_4) as made:
         yield made
 
@@ -126,8 +124,8 @@ def order(text: str) -> Message:
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)  # five starts of a node, each of which takes a minute on a busy machine
-async def test_nothing_confirmed_is_lost_with_a_node_and_it_flows_again(cluster: Cluster) -> None:
-    url = f"{cluster.url}?queues=quorum"
+async def test_nothing_confirmed_is_lost_with_a_node_and_it_flows_again(rabbitmq_cluster: Cluster) -> None:
+    url = f"{rabbitmq_cluster.url}?queues=quorum"
     brokers = [RabbitMQ.connect(url, name=f"test {number}") for number in range(3)]
     confirmed: list[str] = []
     seen: set[str] = set()
@@ -166,11 +164,11 @@ async def test_nothing_confirmed_is_lost_with_a_node_and_it_flows_again(cluster:
                 tasks.create_task(publish(broker, str(number)))
             consuming = [tasks.create_task(consume(subscription)) for subscription in subscriptions]
             await enough(300)
-            for victim in cluster.nodes[:2]:
+            for victim in rabbitmq_cluster.nodes[:2]:
                 await asyncio.to_thread(victim.kill)
                 await enough(300)
                 await asyncio.to_thread(victim.start)
-                await asyncio.to_thread(cluster.wait_until_whole)
+                await asyncio.to_thread(rabbitmq_cluster.wait_until_whole)
                 await enough(300)
             stop.set()
             await until(lambda: seen >= set(confirmed))
@@ -184,16 +182,16 @@ async def test_nothing_confirmed_is_lost_with_a_node_and_it_flows_again(cluster:
 
 
 @pytest.mark.slow
-async def test_a_fleet_on_a_cluster_outlives_the_loss_of_a_node(cluster: Cluster, tmp_path: Path) -> None:
-    async with fleet_at(tmp_path, f"{cluster.url}?queues=quorum") as (_, client):
+async def test_a_fleet_on_a_cluster_outlives_the_loss_of_a_node(rabbitmq_cluster: Cluster, tmp_path: Path) -> None:
+    async with fleet_at(tmp_path, f"{rabbitmq_cluster.url}?queues=quorum") as (_, client):
         await all_succeed(await submitted(client, 20), 90)
         running = await submitted(client, 50)
-        victim = cluster.nodes[2]
+        victim = rabbitmq_cluster.nodes[2]
         await asyncio.to_thread(victim.kill)
         began_s = time.monotonic()
         await all_succeed(await submitted(client, 1), 30)
         print(f"a new run was done {time.monotonic() - began_s:.1f} s after the node was killed")  # noqa: T201
         await all_succeed(running, 60)
         await asyncio.to_thread(victim.start)
-        await asyncio.to_thread(cluster.wait_until_whole)
+        await asyncio.to_thread(rabbitmq_cluster.wait_until_whole)
         await all_succeed(await submitted(client, 20), 60)

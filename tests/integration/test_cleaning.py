@@ -125,6 +125,7 @@ async def test_nothing_goes_on_the_word_of_a_stranger(tmp_path: Path, monkeypatc
     assert site.run_folder(run).exists()
 
 
+@pytest.mark.usefixtures("sshd")
 async def test_a_worker_cleans_the_host_of_its_jobs(tmp_path: Path) -> None:
     there, keys = Site("there", tmp_path / "there"), tmp_path / "keys"
     make_keys(keys)
@@ -146,6 +147,7 @@ async def test_a_worker_cleans_the_host_of_its_jobs(tmp_path: Path) -> None:
     await store.close()
 
 
+@pytest.mark.usefixtures("sshd")
 async def test_a_run_that_is_retried_after_the_look_keeps_its_folder_behind_ssh(tmp_path: Path) -> None:
     there, run, loop = Site("there", tmp_path / "there"), new_run_id(NOW, 1, Random(7)), asyncio.get_running_loop()
     await make_old_folder(there, run)

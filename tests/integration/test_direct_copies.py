@@ -17,6 +17,7 @@ import structlog
 from structlog.testing import capture_logs
 
 from ssh_servers import noisy_sshd, replaced
+from trials.servers.sshd import SshServer
 from waiting import until
 from warrener.files.site import Site
 from warrener.ssh.hosts import SshHosts
@@ -69,7 +70,7 @@ class Pair:
 
 
 @pytest.fixture
-async def pair(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Pair]:
+async def pair(sshd: SshServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Pair]:
     monkeypatch.setattr("warrener.transfers.sftp.arrival.LASTING_BYTES", len(DATA))
     monkeypatch.setattr("warrener.transfers.sftp.direct._PIECE_BYTES", 70_000)
     monkeypatch.setattr("warrener.transfers.sftp.arrival.log", structlog.get_logger())  # a used one may be cached

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from batch_systems import shared_slurm
 from ssh_servers import behind_ssh
 from trials.servers.process import aside
+from trials.servers.slurm import SlurmServer
 from trials.servers.sshd import SshServer
 from waiting import until
 from warrener.clock import SystemClock
@@ -38,6 +38,7 @@ async def checked(settings: Settings, within_s: float = 60) -> str:
     return text([finding async for finding in looks.check(settings, job_within_s=within_s)])
 
 
+@pytest.mark.usefixtures("sshd")
 async def test_it_logs_in_at_the_host_of_the_jobs(tmp_path: Path) -> None:
     url = behind_ssh(tmp_path).jobs_at
     assert f"well host of the jobs: {url} answers" in await seen(behind_ssh(tmp_path))
@@ -47,6 +48,7 @@ async def test_it_logs_in_at_the_host_of_the_jobs(tmp_path: Path) -> None:
     assert "Not a directory" in await seen(behind_ssh(tmp_path, jobs_at=f"{url}/../file/x"))
 
 
+@pytest.mark.usefixtures("sshd")
 async def test_a_missing_python_is_named_though_its_command_has_ended_at_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -61,8 +63,8 @@ async def test_a_missing_python_is_named_though_its_command_has_ended_at_once(
     assert "Python 3.11 or newer does not answer there" in await seen(behind_ssh(tmp_path, jobs_python="no-python"))
 
 
-async def test_it_asks_slurm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("SLURM_CONF", shared_slurm().env["SLURM_CONF"])
+async def test_it_asks_slurm(slurm: SlurmServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SLURM_CONF", slurm.env["SLURM_CONF"])
     found = await seen(Settings(state=tmp_path, batch_system="slurm", slots=20_000))
     assert re.search(r"Slurm \d+\.\S+ answers; \d+ of our jobs are there", found)
     assert "MessageTimeout 2," in found
@@ -71,8 +73,11 @@ async def test_it_asks_slurm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     assert "squeue cannot be started" in await seen(Settings(state=tmp_path, batch_system="slurm"))
 
 
-async def test_it_says_who_looks_after_the_jobs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("SLURM_CONF", shared_slurm().env["SLURM_CONF"])
+@pytest.mark.usefixtures("sshd")
+async def test_it_says_who_looks_after_the_jobs(
+    slurm: SlurmServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SLURM_CONF", slurm.env["SLURM_CONF"])
     by_ssh = behind_ssh(tmp_path, worker="hpc")
     by_slurm = Settings(state=tmp_path, site_root=tmp_path / "there", batch_system="slurm", worker="hpc")
     assert "no worker hpc has been at work there yet" in await seen(by_ssh)
@@ -86,9 +91,12 @@ async def test_it_says_who_looks_after_the_jobs(tmp_path: Path, monkeypatch: pyt
     assert "keeper" not in await seen(Settings(state=tmp_path))
 
 
-async def test_a_check_runs_a_job_by_one_login_at_a_noisy_host_with_one_session(tmp_path: Path) -> None:
+@pytest.mark.usefixtures("sshd")
+async def test_a_check_runs_a_job_by_one_login_at_a_noisy_host_with_one_session(
+    slurm: SlurmServer, tmp_path: Path
+) -> None:
     server = SshServer(
-        tmp_path / "sshd", SetEnv=f"SLURM_CONF={shared_slurm().env['SLURM_CONF']}", MaxSessions="1",
+        tmp_path / "sshd", SetEnv=f"SLURM_CONF={slurm.env['SLURM_CONF']}", MaxSessions="1",
         ForceCommand='echo Welcome; eval "$SSH_ORIGINAL_COMMAND"',
     )  # fmt: skip
     async with aside(server):
@@ -100,13 +108,15 @@ async def test_a_check_runs_a_job_by_one_login_at_a_noisy_host_with_one_session(
     assert not [*tmp_path.glob("there/attempts/*"), *tmp_path.glob("there/batches/w*")]
 
 
-async def test_a_check_leaves_no_job_in_the_queue(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("SLURM_CONF", shared_slurm().env["SLURM_CONF"])
+async def test_a_check_leaves_no_job_in_the_queue(
+    slurm: SlurmServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SLURM_CONF", slurm.env["SLURM_CONF"])
     found = await checked(Settings(state=tmp_path, batch_system="slurm", batch_options="--partition=none"))
     assert re.search(r"fault options: .*nvalid partition.*\nfault test job: Slurm refuses it", found)
     found = await checked(Settings(state=tmp_path, batch_system="slurm", batch_options="--hold"), within_s=0.01)
     assert "warning test job: it has not ended" in found
-    await until(lambda: f"CANCELLED {tmp_path}" in shared_slurm().run("squeue", "-t", "all", "-o", "%T %Z"))
+    await until(lambda: f"CANCELLED {tmp_path}" in slurm.run("squeue", "-t", "all", "-o", "%T %Z"))
 
 
 @pytest.mark.parametrize(("facts", "says"), [

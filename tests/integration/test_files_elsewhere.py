@@ -17,6 +17,7 @@ import pytest
 
 from jobs import Worker
 from ssh_servers import close_hosts, remote_target, shared_sshd
+from trials.servers.sshd import SshServer
 from waiting import until
 from warrener.errors import TaskFailed
 from warrener.files.site import Site
@@ -45,7 +46,7 @@ def worker_at(folder: Path, root: Path, **said: Any) -> Worker:
 
 
 @pytest.fixture
-async def worker(tmp_path: Path) -> AsyncIterator[Worker]:
+async def worker(sshd: SshServer, tmp_path: Path) -> AsyncIterator[Worker]:
     yield worker_at(tmp_path, tmp_path / "there")
     await close_hosts()
 
@@ -115,9 +116,9 @@ async def test_a_cut_connection_costs_a_file_nothing_but_time(worker: Worker, tr
 
 @pytest.mark.parametrize("question", ["read", "progress", "skip", "output"])
 async def test_a_job_outlasts_a_host_that_is_away_while_it_is_read(
-    worker: Worker, question: str, monkeypatch: pytest.MonkeyPatch
+    sshd: SshServer, worker: Worker, question: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    server, ask = shared_sshd(), Channel.ask
+    server, ask = sshd, Channel.ask
 
     async def dropping(channel: Channel, do: str, **said: Any) -> Any:
         if do == question:
@@ -138,10 +139,10 @@ async def test_a_job_outlasts_a_host_that_is_away_while_it_is_read(
 
 
 async def test_a_job_says_that_its_host_is_down_until_it_has_started(
-    worker: Worker, monkeypatch: pytest.MonkeyPatch
+    sshd: SshServer, worker: Worker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("warrener.targets.remote.target._AGAIN_S", 0.1)
-    server, job = shared_sshd(), worker.assignment("true")
+    server, job = sshd, worker.assignment("true")
     server.drop()
     performing = asyncio.create_task(worker.performer.perform(job))
     try:
@@ -215,10 +216,10 @@ async def test_modules_that_were_purged_or_changed_there_come_again(worker: Work
 
 
 async def test_readers_leave_the_threads_free_that_a_new_login_needs(
-    worker: Worker, monkeypatch: pytest.MonkeyPatch
+    sshd: SshServer, worker: Worker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
-    server, ask = shared_sshd(), Channel.ask
+    server, ask = sshd, Channel.ask
 
     async def cutting(channel: Channel, do: str, **said: Any) -> Any:
         answer = await ask(channel, do, **said)

@@ -17,6 +17,7 @@ from jobs import Worker
 from sampling import some
 from ssh_servers import shared_sshd
 from trials.servers.proxy import Proxy
+from trials.servers.sshd import SshServer
 from waiting import until
 from warrener.errors import Cause, Unavailable
 from warrener.files.packs import pack
@@ -70,8 +71,8 @@ class TwoSites:
 
 
 @pytest.fixture
-async def sites(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[TwoSites]:
-    async with Proxy(shared_sshd().port) as way, AsyncExitStack() as stack:
+async def sites(sshd: SshServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[TwoSites]:
+    async with Proxy(sshd.port) as way, AsyncExitStack() as stack:
         sites, step = TwoSites(tmp_path, way, stack), OtherSite.step
 
         async def watched(site: OtherSite, name: str, guest: Guest, *given: Any) -> Any:

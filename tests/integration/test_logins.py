@@ -14,6 +14,7 @@ import pytest
 from pydantic import ValidationError
 
 from ssh_servers import behind_ssh, shared_sshd
+from trials.servers.sshd import SshServer
 from warrener.errors import Refused, TaskFailed, Unavailable
 from warrener.files.secrets import fetch
 from warrener.settings import Settings
@@ -27,8 +28,8 @@ STRANGE = asyncssh.generate_private_key("ssh-ed25519")
 
 
 @pytest.fixture
-def ssh(tmp_path: Path) -> Path:
-    return shutil.copytree(shared_sshd().client, tmp_path / "ssh")
+def ssh(sshd: SshServer, tmp_path: Path) -> Path:
+    return shutil.copytree(sshd.client, tmp_path / "ssh")
 
 
 def fingerprint() -> str:
@@ -41,9 +42,11 @@ async def log_in(place: JobsPlace) -> None:
 
 
 @pytest.mark.parametrize("is_hashed", [False, True])
-async def test_a_changed_host_key_stops_logins_until_an_admin_has_compared_it(ssh: Path, is_hashed: bool) -> None:
+async def test_a_changed_host_key_stops_logins_until_an_admin_has_compared_it(
+    sshd: SshServer, ssh: Path, is_hashed: bool
+) -> None:
     known, old, settings = ssh / "known_hosts", STRANGE.export_public_key().decode(), behind_ssh(ssh.parent, ssh=ssh)
-    known.write_text(f"127.0.0.1 {old}[127.0.0.1]:{shared_sshd().port} {old}")
+    known.write_text(f"127.0.0.1 {old}[127.0.0.1]:{sshd.port} {old}")
     if is_hashed:
         subprocess.run(["ssh-keygen", "-H", "-f", known], capture_output=True, check=True)
     other, its = known.read_text().splitlines()
@@ -51,7 +54,7 @@ async def test_a_changed_host_key_stops_logins_until_an_admin_has_compared_it(ss
         for given, says in (("", "no terminal"), (STRANGE.get_fingerprint(), "not the key that you expect")):
             with pytest.raises(Refused, match=says):
                 await asyncio.to_thread(compare_and_pin, settings, "", given)
-            with pytest.raises(Unavailable, match=f"`warrener targets trust 127.0.0.1:{shared_sshd().port}`"):
+            with pytest.raises(Unavailable, match=f"`warrener targets trust 127.0.0.1:{sshd.port}`"):
                 await log_in(place)
         for _ in range(2):
             await asyncio.to_thread(compare_and_pin, settings, "", fingerprint())
@@ -59,9 +62,9 @@ async def test_a_changed_host_key_stops_logins_until_an_admin_has_compared_it(ss
     assert known.read_text().splitlines()[:-1] == [other, f"# {its}"]
 
 
-async def test_a_host_is_pinned_under_the_name_that_its_alias_stands_for(ssh: Path) -> None:
+async def test_a_host_is_pinned_under_the_name_that_its_alias_stands_for(sshd: SshServer, ssh: Path) -> None:
     (ssh / "known_hosts").unlink()
-    (ssh / "config").write_text(f"Host hpc\n  HostName 127.0.0.1\n  Port {shared_sshd().port}\n")
+    (ssh / "config").write_text(f"Host hpc\n  HostName 127.0.0.1\n  Port {sshd.port}\n")
     settings = behind_ssh(ssh.parent, ssh=ssh, jobs_at=f"ssh://hpc{ssh.parent}/there")
     await asyncio.to_thread(compare_and_pin, settings, "hpc", fingerprint())
     async with JobsPlace(settings) as place:
@@ -92,8 +95,8 @@ def test_a_key_that_jobs_could_ask_for_is_refused(key: str) -> None:
         Settings(ssh_key=key)
 
 
-async def test_a_host_that_keeps_cutting_us_off_gets_no_flood_of_logins(ssh: Path) -> None:
-    hosts, host = SshHosts(ssh), ("127.0.0.1", shared_sshd().port)
+async def test_a_host_that_keeps_cutting_us_off_gets_no_flood_of_logins(sshd: SshServer, ssh: Path) -> None:
+    hosts, host = SshHosts(ssh), ("127.0.0.1", sshd.port)
     for _ in range(10):
         await hosts.connection(host)
         await hosts.close()

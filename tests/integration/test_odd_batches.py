@@ -178,12 +178,12 @@ async def test_attempt_whose_owner_file_is_gone_still_counts_as_begun(again, job
     assert (await end_of(later, started)).exit_code == 0
 
 
-async def test_a_second_copy_that_has_ended_ends_no_attempt(again, job, tmp_path) -> None:
+async def test_a_second_copy_that_has_ended_ends_no_attempt(slurm, again, job, tmp_path) -> None:
     target = again()
     started = await start(target, job(*shell(GOES)))
     await begins(target, started)
     (kept,) = target._folders.all()
-    await Here(shared_slurm().env).ask(Slurm().submit(kept.batch))
+    await Here(slurm.env).ask(Slurm().submit(kept.batch))
     await until(lambda: "is another job's" in text_of(batches(tmp_path)[0] / "log"))
     for _ in range(3):
         seen = await target.look([started], 2 * QUICK.settle)
@@ -334,6 +334,7 @@ def slurm_with(more: Mapping[str, object]) -> Iterator[SlurmServer]:
             server.stop()
 
 
+@pytest.mark.slurm
 async def test_one_that_a_node_cannot_start_is_lost_and_takes_no_other_one_with_it(job, tmp_path) -> None:
     prolog = tmp_path / "prolog"
     prolog.write_text('#!/bin/sh\n[ "$SLURM_JOB_ID" != 1 ]\n')  # the last member has the number of the whole array
@@ -350,6 +351,7 @@ async def test_one_that_a_node_cannot_start_is_lost_and_takes_no_other_one_with_
         await until(look, lambda rows: all(row.phase == "ended" for row in rows))  # a job completes after its report
 
 
+@pytest.mark.slurm
 async def test_one_that_yields_its_node_to_an_urgent_job_is_lost(job, tmp_path) -> None:
     urgent = "urgent Nodes=ALL PriorityTier=9"
     preempts = {"PreemptType": "preempt/partition_prio", "PreemptMode": "CANCEL", "PartitionName": urgent}

@@ -11,6 +11,7 @@ from urllib.parse import quote
 import pytest
 
 from ssh_servers import noisy_sshd, replaced
+from trials.servers.sshd import SshServer
 from waiting import until
 from warrener.errors import Cause, TaskFailed, Unavailable
 from warrener.files.site import Site
@@ -51,7 +52,7 @@ class Place:
 
 
 @pytest.fixture
-async def place(tmp_path: Path) -> AsyncIterator[Place]:
+async def place(sshd: SshServer, tmp_path: Path) -> AsyncIterator[Place]:
     place = Place(tmp_path)
     async with place.transfer:
         yield place

@@ -14,7 +14,6 @@ from pathlib import Path
 import asyncssh
 import pytest
 
-from ssh_servers import shared_sshd
 from trials.servers.process import descendants
 from trials.servers.sshd import SshServer
 from waiting import until
@@ -52,8 +51,8 @@ class Place:
 
 
 @pytest.fixture
-async def place(tmp_path: Path) -> AsyncIterator[Place]:
-    place = Place(tmp_path, shared_sshd())
+async def place(sshd: SshServer, tmp_path: Path) -> AsyncIterator[Place]:
+    place = Place(tmp_path, sshd)
     yield place
     await place.transfer.close()
 
@@ -67,9 +66,9 @@ async def test_all_files_of_a_host_share_one_connection(place: Place) -> None:
     assert len(place.transfer._hosts._sessions) == 1
 
 
-async def test_a_connection_that_was_cut_is_made_anew(place: Place) -> None:
+async def test_a_connection_that_was_cut_is_made_anew(sshd: SshServer, place: Place) -> None:
     assert await place.fetched() == "there"
-    server = shared_sshd().process
+    server = sshd.process
     (connection,) = place.transfer._hosts._connections.values()
     for pid in descendants(server.pid):
         os.kill(pid, signal.SIGKILL)
@@ -112,12 +111,12 @@ async def test_a_script_stays_one_and_folders_are_made(place: Place) -> None:
     assert [path.name for path in there.parent.iterdir()] == ["b"]
 
 
-async def test_a_host_whose_key_has_changed_gets_no_login(tmp_path: Path) -> None:
+async def test_a_host_whose_key_has_changed_gets_no_login(sshd: SshServer, tmp_path: Path) -> None:
     client = tmp_path / "client"
-    shutil.copytree(shared_sshd().client, client)
+    shutil.copytree(sshd.client, client)
     key = (client / "id_ed25519.pub").read_text()  # any other key
-    (client / "known_hosts").write_text(f"[127.0.0.1]:{shared_sshd().port} {key}")
-    place = Place(tmp_path, shared_sshd(), client)
+    (client / "known_hosts").write_text(f"[127.0.0.1]:{sshd.port} {key}")
+    place = Place(tmp_path, sshd, client)
     with pytest.raises(TaskFailed, match="its host key is not the one"):
         await place.fetched()
     (client / "known_hosts").unlink()
@@ -125,38 +124,38 @@ async def test_a_host_whose_key_has_changed_gets_no_login(tmp_path: Path) -> Non
         await place.fetched()
 
 
-async def test_a_refused_login_is_not_repeated_at_once(tmp_path: Path) -> None:
+async def test_a_refused_login_is_not_repeated_at_once(sshd: SshServer, tmp_path: Path) -> None:
     client = tmp_path / "client"
-    shutil.copytree(shared_sshd().client, client)
+    shutil.copytree(sshd.client, client)
     (client / "id_ed25519").unlink()
-    place = Place(tmp_path, shared_sshd(), client)
+    place = Place(tmp_path, sshd, client)
     with pytest.raises(TaskFailed, match="refuses our login"):
         await place.fetched()
     with pytest.raises(TaskFailed, match="So that we are not banned"):
         await place.fetched()
 
 
-async def test_a_key_with_a_passphrase_is_passed_over(tmp_path: Path) -> None:
+async def test_a_key_with_a_passphrase_is_passed_over(sshd: SshServer, tmp_path: Path) -> None:
     client = tmp_path / "client"
-    shutil.copytree(shared_sshd().client, client)
+    shutil.copytree(sshd.client, client)
     asyncssh.generate_private_key("ssh-ed25519").write_private_key(client / "id_a", "pkcs8-pem", passphrase="burrow")
-    place = Place(tmp_path, shared_sshd(), client)
+    place = Place(tmp_path, sshd, client)
     assert await place.fetched() == "there"
     await place.transfer.close()
     (client / "id_ed25519").unlink()
     with pytest.raises(TaskFailed, match="has a passphrase"):
-        await Place(tmp_path, shared_sshd(), client).fetched()
+        await Place(tmp_path, sshd, client).fetched()
 
 
-async def test_a_server_that_is_away_is_named(tmp_path: Path) -> None:
-    place = Place(tmp_path, shared_sshd())
+async def test_a_server_that_is_away_is_named(sshd: SshServer, tmp_path: Path) -> None:
+    place = Place(tmp_path, sshd)
     place.transfer._roots = []
     with pytest.raises(TaskFailed, match=r"\(none\)"):
         await place.fetched()
 
 
 @pytest.mark.parametrize("way", ["fetch", "deliver"])
-async def test_a_file_goes_on_where_its_connection_was_cut(place: Place, way: str) -> None:
+async def test_a_file_goes_on_where_its_connection_was_cut(sshd: SshServer, place: Place, way: str) -> None:
     data = os.urandom(60_000_000)
     source = place.archive / "large" if way == "fetch" else place.run / "large"
     source.write_bytes(data)
@@ -166,7 +165,7 @@ async def test_a_file_goes_on_where_its_connection_was_cut(place: Place, way: st
     else:
         moving = asyncio.create_task(place.transfer.deliver(source, f"{place.url}/arrived"))
     await until(lambda: any(part.stat().st_size > 8_000_000 for part in target.parent.glob(".*.part")))
-    for pid in descendants(shared_sshd().process.pid):
+    for pid in descendants(sshd.process.pid):
         with suppress(OSError):
             os.kill(pid, signal.SIGKILL)
     there = await moving
@@ -176,10 +175,10 @@ async def test_a_file_goes_on_where_its_connection_was_cut(place: Place, way: st
 
 
 async def test_a_host_whose_disk_hangs_holds_no_transfer_for_ever(
-    place: Place, monkeypatch: pytest.MonkeyPatch
+    sshd: SshServer, place: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert await place.fetched() == "there"
-    session, *_ = descendants(shared_sshd().process.pid)
+    session, *_ = descendants(sshd.process.pid)
     os.kill(session, signal.SIGSTOP)
     monkeypatch.setattr("warrener.ssh.hosts._ANSWER_S", 0.5)
     with pytest.raises(TaskFailed, match="too slow"):
@@ -189,8 +188,8 @@ async def test_a_host_whose_disk_hangs_holds_no_transfer_for_ever(
     os.kill(session, signal.SIGKILL)
 
 
-async def test_a_session_is_new_after_a_cut_whoever_has_connected_again() -> None:
-    hosts, host = SshHosts(shared_sshd().client), ("127.0.0.1", shared_sshd().port)
+async def test_a_session_is_new_after_a_cut_whoever_has_connected_again(sshd: SshServer) -> None:
+    hosts, host = SshHosts(sshd.client), ("127.0.0.1", sshd.port)
     await hosts.sftp(host)
     async with await hosts.connection(host):
         pass

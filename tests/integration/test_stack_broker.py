@@ -12,11 +12,9 @@ from warrener.brokers.rabbitmq import RabbitMQ
 from warrener.messages.topology import PARKED_QUEUE
 
 
-@pytest.mark.rabbitmq
+@pytest.mark.rabbitmq4
 @pytest.mark.slow
 async def test_what_workers_park_cannot_fill_its_disk(tmp_path: Path) -> None:
-    if reason := RABBITMQ_4.missing():
-        pytest.skip(reason)
     node = RabbitMQNode(tmp_path, RABBITMQ_4, more=BROKER_CONF.format(password=PASSWORD))
     node.start()
     try:

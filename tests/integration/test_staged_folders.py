@@ -15,7 +15,6 @@ from typing import Any
 import asyncssh
 import pytest
 
-from ssh_servers import shared_sshd
 from trials.servers.process import descendants
 from trials.servers.sshd import SshServer
 from waiting import until
@@ -49,9 +48,8 @@ def read(folder: Path) -> dict[str, bytes]:
 
 
 @pytest.fixture(scope="module")
-def other_sshd(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SshServer]:
+def other_sshd(sshd: SshServer, tmp_path_factory: pytest.TempPathFactory) -> Iterator[SshServer]:
     """A second host, which runs no programs for us."""
-    shared_sshd()  # skips where there is none
     server = SshServer(tmp_path_factory.mktemp("other"), ForceCommand="internal-sftp")
     server.folder.chmod(0o755)
     server.start()
@@ -98,13 +96,13 @@ class World:
 
 
 @pytest.fixture
-async def world(tmp_path: Path, other_sshd: SshServer) -> AsyncIterator[World]:
+async def world(sshd: SshServer, tmp_path: Path, other_sshd: SshServer) -> AsyncIterator[World]:
     client = tmp_path / "client"
-    shutil.copytree(shared_sshd().client, client)
+    shutil.copytree(sshd.client, client)
     shutil.copy(other_sshd.client / "id_ed25519", client / "id_other")
     with (client / "known_hosts").open("a") as known:
         known.write((other_sshd.client / "known_hosts").read_text())
-    hosts = {"one": f"127.0.0.1:{shared_sshd().port}", "two": f"127.0.0.1:{other_sshd.port}"}
+    hosts = {"one": f"127.0.0.1:{sshd.port}", "two": f"127.0.0.1:{other_sshd.port}"}
     world = World(tmp_path, client, hosts)
     yield world
     for transfer in set(world.transfers.values()):
@@ -284,9 +282,11 @@ def unread(_start: int) -> AsyncIterator[bytes]:
 
 
 @pytest.mark.parametrize("way", ["file", "one"])
-async def test_room_is_asked_for_before_anything_travels(tmp_path: Path, small_disk: Path, way: str) -> None:
-    host = f"127.0.0.1:{shared_sshd().port}"
-    world = World(tmp_path, shared_sshd().client, {"one": host}, small=small_disk)
+async def test_room_is_asked_for_before_anything_travels(
+    sshd: SshServer, tmp_path: Path, small_disk: Path, way: str
+) -> None:
+    host = f"127.0.0.1:{sshd.port}"
+    world = World(tmp_path, sshd.client, {"one": host}, small=small_disk)
     write(world.run / "out", {"a": bytes(1_500_000), "b": bytes(1_500_000)})
     to = f"file:{small_disk}/x/" if way == "file" else f"sftp://{host}{small_disk}/x/"
     with pytest.raises(TaskFailed, match=r"MiB are free there, 2\.861 MiB are to come") as failed:
@@ -312,14 +312,14 @@ async def test_a_task_says_how_many_bytes_have_come(world: World, monkeypatch: p
 
 
 @pytest.mark.parametrize("way", ["one run", "run one"])
-async def test_a_folder_goes_on_though_its_connection_was_cut(world: World, way: str) -> None:
+async def test_a_folder_goes_on_though_its_connection_was_cut(sshd: SshServer, world: World, way: str) -> None:
     start, end = way.split()
     places, urls = {**world.places, "run": world.run}, {**world.urls, "run": "."}
     write(places[start] / "data", {f"{number:03}": os.urandom(50_000) for number in range(300)})
     source, to = f"{urls[start]}/data/".removeprefix("./"), f"{urls[end]}/new/".removeprefix("./")
     moving = asyncio.create_task(world.stage(source, to))
     await until(lambda: len([path for path in places[end].rglob("*") if path.is_file()]) > 30)
-    for pid in descendants(shared_sshd().process.pid):
+    for pid in descendants(sshd.process.pid):
         with suppress(OSError):
             os.kill(pid, signal.SIGKILL)
     await moving

@@ -13,7 +13,8 @@ import pytest
 from attempts import REF, end_all
 from batch_systems import batch_target
 from jobs import Worker
-from ssh_servers import close_hosts, remote_target, shared_sshd
+from ssh_servers import close_hosts, remote_target
+from trials.servers.sshd import SshServer
 from waiting import until
 from warrener.messages.reports import Outcome
 from warrener.performer import Assignment
@@ -106,10 +107,10 @@ async def test_while_a_batch_system_has_no_room_for_the_intent_of_an_earlier_lif
     assert joining.cancelled()
 
 
-async def test_of_an_intent_on_an_ssh_host_just_before_its_channel_is_cut(tmp_path):
+async def test_of_an_intent_on_an_ssh_host_just_before_its_channel_is_cut(sshd: SshServer, tmp_path):
     attempt_folder.record_intent(tmp_path / "attempts" / REF.file_name, Job(["true"], tmp_path / "run"), "a note")
     said = {"root": str(tmp_path), "batch_system": ""}
-    target = remote_target(shared_sshd().client, shared_sshd().port, said)
+    target = remote_target(sshd.client, sshd.port, said)
     (left,) = await target.found()
     await target.end(left, "cancelled")
     target.close()

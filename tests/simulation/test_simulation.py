@@ -56,6 +56,7 @@ def test_every_promise_holds_under_every_fault():
 
 
 @pytest.mark.parametrize("seed", [7, 11])
+@pytest.mark.slow
 def test_a_seed_replays_step_by_step(seed):
     once, again = simulate("--seed", seed), simulate("--seed", seed, program=("-c", _WITH_A_RACING_CLOCK))
     assert "trace" in once.stdout, once.stderr

@@ -29,7 +29,7 @@ from warrener_services.frameworks.served import load_frameworks
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
-_OTHERS = ("README.md", "CHANGELOG.md", "scripts/README.md", "tests/security/README.md")
+_OTHERS = ("README.md", "CHANGELOG.md", "CONTRIBUTING.md", "scripts/README.md", "tests/security/README.md")
 PAGES = [*(ROOT / name for name in _OTHERS), *sorted(DOCS.rglob("*.md"))]
 _BLOCK = re.compile(r"^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _LINK = re.compile(r"\]\((?!https?:|#)([^)#\s]+)")
@@ -176,7 +176,7 @@ def test_the_ways_of_data_name_files_that_are_there() -> None:
               "gateway": "services/warrener_services/gateway", "services": "services/warrener_services"}  # fmt: skip
     schedules = {f"{room}/schedules.py" for room in ("rules", "store", "scheduler/acts", "scheduler/book", "cli/runs")}
     shown_only = {"targets/slurm.py", "transfers/s3.py", "gateway/pages/", "warrener_services/", *schedules}
-    for page in ("architecture.md", "contributing.md"):
+    for page in ("architecture.md", "extending.md"):
         named = re.findall(r"`(library|scheduler|gateway|services)/([\w/]+(?:\.py|/))", (DOCS / page).read_text())
         paths = [ROOT / places[place] / rest for place, rest in named if rest not in shown_only]
         assert paths

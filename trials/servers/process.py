@@ -41,6 +41,10 @@ class FleetError(RuntimeError):
     """A private server could not be started; says which, why, and where its log is."""
 
 
+class MissingProgramError(FleetError):
+    """A server's program is not installed; the message names its package."""
+
+
 @dataclass(frozen=True, slots=True)
 class Place:
     """Where a server runs: an address of its own, and the words before a command that bring it there."""
@@ -243,7 +247,7 @@ def find_program(name: str, *, package: str, places: Sequence[Path] = ()) -> Pat
             return place / name
     found = shutil.which(name)
     if found is None:
-        raise FleetError(f"{name} is not installed; install it with: apt-get install {package}")
+        raise MissingProgramError(f"{name} is not installed; install it with: apt-get install {package}")
     return Path(found)
 
 

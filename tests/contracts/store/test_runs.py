@@ -111,6 +111,7 @@ async def test_accepted_runs_come_oldest_first_with_their_definition(store: Stor
     assert await store.read(lambda tx: tx.runs.count_accepted(4)) == 4
 
 
+@pytest.mark.slow
 async def test_definitions_are_not_read_all_at_once_and_long_ones_not_with_others(store: Store) -> None:
     rows = [run_row(str(n), id=new_run_id(NOW + timedelta(seconds=n), 1, _rng), digest=f"d{n % 2}") for n in range(90)]
     definitions = [

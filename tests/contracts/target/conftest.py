@@ -95,6 +95,8 @@ async def slurm_by_ssh(folder: Path) -> AsyncIterator[Place]:
 
 TARGETS = {"local": local, "slurm": slurm, "ssh": ssh, "slurm by ssh": slurm_by_ssh}
 """What lends each target, given a folder of the test."""
+MARKS = {"slurm": [pytest.mark.slurm], "ssh": [pytest.mark.ssh], "slurm by ssh": [pytest.mark.slurm, pytest.mark.ssh]}
+"""The servers that each target needs."""
 
 
 SAMPLED = {"slurm": 25, "ssh": 15, "slurm by ssh": 8}
@@ -111,7 +113,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     items[:] = [item for item in items if item not in left_out]
 
 
-@pytest.fixture(params=TARGETS)
+@pytest.fixture(params=[pytest.param(name, marks=MARKS.get(name, ())) for name in TARGETS])
 async def place(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Place]:
     async with TARGETS[request.param](tmp_path) as place:
         yield place

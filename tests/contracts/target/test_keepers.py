@@ -13,6 +13,7 @@ from attempts import ENV, REF, end_all, end_of, is_running, shell
 from attempts import start as started_by
 from batch_systems import batch_target, shared_slurm
 from ssh_servers import close_hosts, remote_target, shared_sshd
+from trials.servers.sshd import SshServer
 from warrener.errors import Fenced
 from warrener.ids import AttemptRef
 from warrener.target import Job, JobFile, KeepersPlace, Postponed, Started, Target
@@ -38,7 +39,7 @@ def by_slurm(folder: Path) -> Seen:
     return Seen(batch_target(folder, shared_slurm().env, keeper=keeper), keeper)
 
 
-@pytest.fixture(params=[by_ssh, by_slurm])
+@pytest.fixture(params=[pytest.param(by_ssh, marks=pytest.mark.ssh), pytest.param(by_slurm, marks=pytest.mark.slurm)])
 async def workers(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[tuple[Seen, Seen]]:
     """Lend two workers of one name."""
     earlier, later = (request.param(tmp_path / "site") for _ in range(2))
@@ -70,6 +71,7 @@ async def test_a_worker_whose_name_was_taken_changes_nothing(workers: tuple[Seen
     assert (await end_of(later.target, found)).stopped is None
 
 
+@pytest.mark.usefixtures("sshd")
 async def test_files_of_a_worker_whose_name_was_taken_are_refused(tmp_path: Path) -> None:
     earlier, later = by_ssh(tmp_path / "site").target, by_ssh(tmp_path / "site").target
     (tmp_path / "data").write_text("data")
@@ -83,10 +85,9 @@ async def test_files_of_a_worker_whose_name_was_taken_are_refused(tmp_path: Path
 
 
 @pytest.mark.parametrize("is_kept", [True, False])
-async def test_a_job_ends_when_nobody_has_kept_it_for_long(tmp_path: Path, *, is_kept: bool) -> None:
-    server = shared_sshd()
+async def test_a_job_ends_when_nobody_has_kept_it_for_long(tmp_path: Path, sshd: SshServer, *, is_kept: bool) -> None:
     said = {"root": str(tmp_path / "site"), "batch_system": "", "orphan_after_s": 1.5}
-    target = remote_target(server.client, server.port, said)
+    target = remote_target(sshd.client, sshd.port, said)
     assert await target.take(1)
     await target.tell("0")
     started = await started_by(

@@ -19,6 +19,7 @@ KERNEL = shutil.which("linux.uml")
 HERE = Path(__file__).parent
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.skipif(KERNEL is None, reason="there is no User-mode Linux: scripts/setup kernel"),
     pytest.mark.timeout(600),  # it takes seconds, but many times as long on a busy machine
 ]

@@ -51,6 +51,7 @@ def pass_day(yard: Yard, created_s: dict[str, float]) -> None:
 
 
 @pytest.mark.timeout(60 + GRANULES // 5)
+@pytest.mark.slow
 def test_no_due_granule_is_late_while_the_bulk_moves() -> None:
     rng, yard = Random(1), Yard(step_s=STEP_S)
     yard.hire("cluster", SLOTS)

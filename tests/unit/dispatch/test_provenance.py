@@ -77,6 +77,7 @@ def test_prov_json_relates_the_same(mill: Mill, run: str) -> None:
     assert ["fit, attempt 2", "north", "fit"] in related("wasAssociatedWith")
 
 
+@pytest.mark.slow
 def test_the_validator_accepts_a_crate_and_refuses_a_damaged_one(mill: Mill, run: str, tmp_path: Path) -> None:
     """The validator knows RO-Crate 1.3, but the run profiles only as 0.5: for these the versions are set back."""
     text = json.dumps(mill.client.provenance(run))

@@ -386,6 +386,7 @@ def test_what_came_and_went_often_in_an_outage_is_as_it_was_last() -> None:
 # ── letters that wait ────────────────────────────────────────────────────────────────────────────────────────
 
 
+@pytest.mark.slow
 def test_a_letter_that_nobody_took_before_quiet_hours_waits_until_they_end(tmp_path: Path) -> None:
     async def main() -> None:
         office = Office()
@@ -402,6 +403,7 @@ def test_a_letter_that_nobody_took_before_quiet_hours_waits_until_they_end(tmp_p
     in_virtual_time(main)
 
 
+@pytest.mark.slow
 def test_a_letter_that_no_desk_was_there_to_send_before_quiet_hours_waits_as_well(tmp_path: Path) -> None:
     async def main() -> None:
         office = Office()

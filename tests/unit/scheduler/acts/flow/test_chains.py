@@ -196,6 +196,7 @@ def test_what_follows_an_item_that_is_cancelled_with_its_map_is_upstream_failed(
     rig.check()
 
 
+@pytest.mark.slow
 def test_a_long_list_is_followed_by_many_ticks(rig: Rig) -> None:
     caller = Hand("call-a", slots=3_000)
     rig.hire(caller)

@@ -168,6 +168,7 @@ def test_max_parallel_holds_and_a_condition_skips_single_items(rig: Rig, caller:
     assert rig.run(run).state == RunState.SUCCEEDED
 
 
+@pytest.mark.slow
 def test_a_long_map_costs_rows_only_for_the_items_that_run_or_are_done(rig: Rig, caller: Hand) -> None:
     run = begin(rig, {"each": call(for_each={"over": [*range(5_000)], "max_items": 5_000}, **ITEM)})
     made = rig.run(run).tasks - 1
@@ -306,6 +307,7 @@ def test_a_failed_map_is_passed_over_with_its_items(rig: Rig, caller: Hand) -> N
     assert rig.run(run).state == RunState.SUCCEEDED
 
 
+@pytest.mark.slow
 def test_items_with_costly_conditions_begin_over_several_ticks(rig: Rig, caller: Hand) -> None:
     costly = f"[{', '.join(['item.same == item.same'] * 200)}] == [] or item.n >= 0"
     items = [{"n": n, "same": [1] * 1_500} for n in range(20)]

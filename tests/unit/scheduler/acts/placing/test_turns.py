@@ -47,6 +47,7 @@ def slot_seconds(yard: Yard, since_s: float = 0) -> dict[str, float]:
 
 
 @pytest.mark.parametrize(("schedulers", "runs"), [(1, 1), *some([(2, 1), (2, 6), (3, 6)], 1)])
+@pytest.mark.slow
 def test_owners_get_their_shares_of_ten_minutes_whatever_the_lengths_of_their_tasks(schedulers: int, runs: int) -> None:
     yard = Yard(schedulers, step_s=2, shares={"weights": {"ada": 3, "bob": 2}})
     for owner, seconds, tasks in [("ada", 14, 900), ("bob", 30, 300), ("eve", 4, 1200)] * runs:

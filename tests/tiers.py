@@ -1,0 +1,224 @@
+"""A pytest plug-in that sorts the tests into three tiers, and skips those whose servers are missing.
+
+Each marker in `REQUIREMENTS` stands for something that a test needs, and names the first tier that provides it. A test
+gets the markers of the fixtures that it uses, directly or through other fixtures. Only two kinds of tests need an
+explicit marker: those that start a private server themselves, and those that choose a backend by a parameter. A test
+that starts a server without the matching marker fails, so it cannot end up in the wrong tier.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections import Counter
+from collections.abc import Callable, Generator, Iterable
+from dataclasses import dataclass
+from enum import IntEnum
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+from external_servers import POSTGRESQL_URL, RABBITMQ_URL
+from trials.servers.process import MissingProgramError, Process
+from trials.servers.rabbitmq import RABBITMQ_4
+
+MAX_FLAKY_TESTS = 5
+_TESTS = Path(__file__).parent
+
+
+class Tier(IntEnum):
+    """A set of tests. Each tier includes the lower ones."""
+
+    FAST = 0
+    STANDARD = 1
+    ALL = 2
+
+
+@dataclass(frozen=True)
+class Requirement:
+    """Something that a test needs besides Python.
+
+    Attributes:
+        description: The marker's text in `pytest --markers`.
+        tier: The first tier that runs such tests.
+        fixtures: The fixtures that imply the marker.
+        programs: The server programs that only a test with the marker may start.
+        skip_reason: Returns why the requirement is not met on this machine and how to meet it, or an empty string.
+        directories: The directories below `tests/` whose tests all get the marker.
+    """
+
+    description: str
+    tier: Tier
+    fixtures: tuple[str, ...] = ()
+    programs: tuple[str, ...] = ()
+    skip_reason: Callable[[], str] = str
+    directories: tuple[str, ...] = ()
+
+
+def _unless_installed(name: str, program: str, setup: str, url_variable: str = "") -> Callable[[], str]:
+    """Return a `skip_reason` for a server that `scripts/setup` installs, or whose URL the user may give."""
+
+    @cache
+    def skip_reason() -> str:
+        directories = ["/usr/sbin", *map(str, Path("/usr/lib/postgresql").glob("*/bin")), *os.get_exec_path()]
+        if os.environ.get(url_variable) or shutil.which(program, path=os.pathsep.join(directories)):
+            return ""
+        alternative = f", or set {url_variable}" if url_variable else ""
+        return f"{name} is not installed. Run `scripts/setup {setup}` as root{alternative}."
+
+    return skip_reason
+
+
+def _unless_root() -> str:
+    return "" if os.geteuid() == 0 else "These tests need root. Run them with sudo."
+
+
+_slurm_missing = _unless_installed("Slurm", "slurmctld", "cluster")
+
+REQUIREMENTS = {
+    "integration": Requirement(
+        "runs Warrener's own services or other programs, for real or in the simulation",
+        Tier.STANDARD,
+        ("terminal",),
+        directories=("acceptance", "integration", "simulation"),
+    ),
+    "rabbitmq": Requirement(
+        "needs RabbitMQ",
+        Tier.STANDARD,
+        ("rabbitmq", "amqp_url"),
+        ("rabbitmq-server",),
+        _unless_installed("RabbitMQ", "rabbitmq-server", "fleet", RABBITMQ_URL),
+    ),
+    "postgresql": Requirement(
+        "needs PostgreSQL",
+        Tier.STANDARD,
+        ("postgresql", "postgresql_url"),
+        ("initdb",),
+        _unless_installed("PostgreSQL", "initdb", "fleet", POSTGRESQL_URL),
+    ),
+    "serf": Requirement(
+        "needs Serf", Tier.STANDARD, ("serf_agent",), ("serf",), _unless_installed("Serf", "serf", "fleet")
+    ),
+    "slurm": Requirement(
+        "needs Slurm", Tier.ALL, ("slurm",), ("slurmctld",), lambda: _slurm_missing() or _unless_root()
+    ),
+    "ssh": Requirement(
+        "needs an SSH server", Tier.ALL, ("sshd",), ("sshd",), _unless_installed("OpenSSH's server", "sshd", "cluster")
+    ),
+    "rabbitmq4": Requirement(
+        "needs RabbitMQ 4", Tier.ALL, ("rabbitmq4", "rabbitmq_cluster"), skip_reason=cache(RABBITMQ_4.missing)
+    ),
+    "docker": Requirement("needs a Docker engine with the stack's images", Tier.ALL, ("docker_host",)),
+    "root": Requirement(
+        "mounts file systems or creates network namespaces", Tier.ALL, ("small_disk",), skip_reason=_unless_root
+    ),
+    "slow": Requirement("takes several seconds or more, because of real timeouts or large input", Tier.ALL),
+}
+
+
+def requirements_of(item: pytest.Item) -> set[str]:
+    """Return the names of a test's markers that are in `REQUIREMENTS`."""
+    return {marker.name for marker in item.iter_markers()} & REQUIREMENTS.keys()
+
+
+def tier_of(item: pytest.Item) -> Tier:
+    """Return the first tier that runs a test."""
+    return max((REQUIREMENTS[name].tier for name in requirements_of(item)), default=Tier.FAST)
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--tier",
+        choices=[tier.name.lower() for tier in Tier],
+        default="all",
+        help="fast: only tests without servers. standard: also those on RabbitMQ, PostgreSQL and Serf. Default: all.",
+    )
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    for name, requirement in REQUIREMENTS.items():
+        config.addinivalue_line("markers", f"{name}: {requirement.description} (tier: {requirement.tier.name.lower()})")
+    config.addinivalue_line(
+        "markers", f"flaky(reason): a failure is reported but does not fail the run; at most {MAX_FLAKY_TESTS} tests"
+    )
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Add the markers that the test's fixtures and directory imply. This hook runs before `-m` selects tests."""
+    fixtures = set(getattr(item, "fixturenames", ()))
+    directory = item.path.relative_to(_TESTS).parts[0] if item.path.is_relative_to(_TESTS) else None
+    for name, requirement in REQUIREMENTS.items():
+        if fixtures.intersection(requirement.fixtures) or directory in requirement.directories:
+            item.add_marker(name)
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    _tolerate_flaky_tests(items)
+    selected_tier = Tier[config.getoption("tier").upper()]
+    selected, deselected = [], []
+    for item in items:
+        (selected if tier_of(item) <= selected_tier else deselected).append(item)
+    config.hook.pytest_deselected(items=deselected)
+    items[:] = selected
+    for item in items:
+        for name in sorted(requirements_of(item)):
+            if reason := REQUIREMENTS[name].skip_reason():
+                item.add_marker(pytest.mark.skip(reason=reason))
+
+
+def _tolerate_flaky_tests(items: Iterable[pytest.Item]) -> None:
+    flaky = set()
+    for item in items:
+        if marker := item.get_closest_marker("flaky"):
+            if not (reason := marker.kwargs.get("reason")):
+                raise pytest.UsageError(f'{item.nodeid}: say why the test is flaky: @pytest.mark.flaky(reason="...")')
+            item.add_marker(pytest.mark.xfail(reason=f"flaky: {reason}", strict=False))
+            flaky.add(item.nodeid.partition("[")[0])
+    if len(flaky) > MAX_FLAKY_TESTS:
+        raise pytest.UsageError(
+            f"{len(flaky)} tests are marked flaky, and at most {MAX_FLAKY_TESTS} may be. Fix one of: {sorted(flaky)}"
+        )
+
+
+def _check_started_servers(item: pytest.Item) -> Generator[None]:
+    """Wrap the set-up or the body of a test: fail it if it starts an undeclared server, skip it if one is missing."""
+    start = Process.start
+
+    def checked_start(name: str, command: Iterable[object], **options: object) -> Process:
+        program = Path(str(next(iter(command)))).name
+        for marker, requirement in REQUIREMENTS.items():
+            if program in requirement.programs and not item.get_closest_marker(marker):
+                pytest.fail(
+                    f"This test starts {program}. Use the `{requirement.fixtures[0]}` fixture,"
+                    f" or add @pytest.mark.{marker}."
+                )
+        return start(name, command, **options)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Process, "start", checked_start)
+        try:
+            return (yield)
+        except MissingProgramError as error:
+            # The user gave the URL of a server, but this test needs a private one that it can kill or reconfigure.
+            pytest.skip(f"These tests start their own server: {error}")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_setup(item: pytest.Item) -> Generator[None]:
+    return (yield from _check_started_servers(item))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
+    return (yield from _check_started_servers(item))
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """List each reason for skipping once. pytest's own summary would repeat it for every test."""
+    skipped = terminalreporter.stats.get("skipped", [])
+    reasons = Counter(report.longrepr[2].removeprefix("Skipped: ") for report in skipped)
+    if reasons:
+        terminalreporter.section("skipped")
+    for reason, count in reasons.most_common():
+        terminalreporter.line(f"{count:5} {reason}")
