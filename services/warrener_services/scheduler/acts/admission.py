@@ -41,7 +41,7 @@ from warrener.rules.ordering import DEFAULT_PRIORITY
 from warrener.runs import FINAL, RunMove, RunState
 from warrener.store.intents import REOPENING, Intent, Intervention, Wish
 from warrener.store.runs import RunRow
-from warrener.store.schedules import ScheduleRow, home_shard
+from warrener.store.schedules import ScheduleRow
 from warrener.workflows.data.links import mentions
 from warrener.workflows.scheduling_file.door import fullness, rejection
 from warrener.workflows.throttles import works_within
@@ -206,10 +206,12 @@ def _check(tick: Tick, run: RunRow) -> None:
 def _check_origin(tick: Tick, run: RunRow) -> None:
     name = run.origin_schedule
     _block(tick, run)
-    if name not in tick.runs.stirred and tick.owns(home_shard(name, tick.terms.shards)):
-        if (row := tick.tx.schedules.load([name]).get(name)) is None:
-            _check_key(tick, run)  # the run was restored from the archive of another installation
-            return
+    if name in tick.runs.stirred:
+        return
+    if (row := tick.tx.schedules.load([name]).get(name)) is None:
+        _check_key(tick, run)  # the run was restored from the archive of another installation
+        return
+    if tick.owns(row.shard):
         OriginSlots(tick, [name]).admit_waiting(row)
     tick.runs.stirred.add(name)
 

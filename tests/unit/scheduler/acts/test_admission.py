@@ -316,3 +316,21 @@ def test_a_rescue_that_waits_for_its_key_can_be_cancelled() -> None:
     mill.wish(waiting, "cancel")
     mill.later()
     assert (mill.run(waiting).state, mill.do(lambda tx: tx.intents.of_run(waiting))) == ("cancelled", [])
+
+
+def test_a_retry_starts_on_any_scheduler_if_its_workflow_is_not_deployed_here() -> None:
+    yard = Yard(2)
+    yard.hire("worker", 10)
+    for _ in range(8):  # enough for both schedulers to get some
+        yard.ask({"a": nap(1, fails=True, retry=0)})
+    yard.work(10)
+    imported = [*yard.rig.do(lambda tx: tx.runs.list(RunFilter()))]
+    for run in imported:  # as if it came from the archive of an installation where a schedule had started it
+        run.origin = ""
+    yard.rig.do(lambda tx: tx.write(Changes(runs=imported)))
+
+    for run in imported:
+        yard.wish(run.id, "retry")
+    yard.work(20)
+
+    assert Counter(start.order.run for start in yard.starts) == {run.id: 2 for run in imported}
