@@ -169,7 +169,7 @@ class World:
         self._gossip_link = self.hub.connect(Life("gossip"))
         self._people()
         if self.seed % 3 == 2:
-            await SqlStore(Inline(self.disk.engine)).transact(outside.set_up)
+            await SqlStore(Inline(self.disk.engine)).transact(lambda tx: outside.set_up(tx, self.shards))
             self.checks.data = DataChecks(self.disk.connection, self.loop, self.checks.reopened)
         for program in self.programs:
             self._start(program)

@@ -23,7 +23,7 @@ from warrener.dispatch.journal import turn_at
 from warrener.dispatch.links import link_workflow
 from warrener.errors import Unavailable
 from warrener.store import Changes, Transaction
-from warrener.store.schedules import DeployedRow
+from warrener.store.schedules import DeployedRow, home_shard
 from warrener.values.json_text import compact
 from warrener.workflows.data.consumers import checked_sources
 from warrener.workflows.definition import Definition
@@ -52,14 +52,14 @@ OUTCOMES = {"feed": ["dead", "double", "filtered", "taken", "taken"], "bells": [
 RAW = ["0", "1", "2"]
 
 
-def set_up(tx: Transaction) -> None:
+def set_up(tx: Transaction, shards: int) -> None:
     """Deploy the triggers, apply the sources, and subscribe to all events."""
     with turn_at(tx, BEGIN) as journal:
         for name, (on, task) in _TRIGGERS.items():
             one = Definition.parse({"workflow": name, "on": on, "tasks": {"t0": task}})
             version = DeployedRow(f"default/{name}", 1, one.digest, None, BEGIN, "tester", "tester", BEGIN)
             tx.write(Changes(definitions=[definition_row(one, BEGIN)]))
-            tx.schedules.deploy(version, 0)
+            tx.schedules.deploy(version, home_shard(version.schedule, shards))
             link_workflow(journal, version, one.definition)
         asked = SourcesAsked(file={"sources": _SOURCES}, by="tester")
         consumers.apply(journal, checked_sources(asked.file), asked)
