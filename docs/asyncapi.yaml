@@ -2910,9 +2910,15 @@ components:
             maxItems: 3
             minItems: 3
             prefixItems:
-            - type: integer
-            - type: integer
-            - type: integer
+            - maximum: 2147483647
+              minimum: 0
+              type: integer
+            - maximum: 2147483647
+              minimum: 0
+              type: integer
+            - maximum: 2147483647
+              minimum: 0
+              type: integer
             type: array
           maxItems: 1000
           title: Stale Outputs

@@ -21,7 +21,7 @@ from warrener.messages.wire import (
     WorkerText,
 )
 from warrener.rules.progress import MOST_LINE
-from warrener.values.bounds import LARGEST, Seconds, Sentence, Serial, Word
+from warrener.values.bounds import LARGEST, Count, Seconds, Sentence, Serial, Word
 from warrener.values.instants import Instant
 from warrener.values.json_text import Json
 
@@ -75,7 +75,7 @@ class Order(AttemptPart):
     """The first attempt that did the same work as this one. Attempts with the same value share their checkpoint."""
     iteration: int = Field(default=1, ge=1, le=LARGEST)
     """The iteration of a job with `repeat`. A job builds on the outputs of earlier iterations, not earlier attempts."""
-    stale_outputs: list[tuple[int, int, int]] = Field(default=[], max_length=MAX_STALE_RANGES)
+    stale_outputs: list[tuple[Count, Count, Count]] = Field(default=[], max_length=MAX_STALE_RANGES)
     """Tasks of the run whose output files are removed before this one starts: the numbers of the first and the last
     task of a range, and their last stale attempt."""
     code_at: PackAddress | None = None
