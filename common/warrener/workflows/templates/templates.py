@@ -44,7 +44,7 @@ RUN_FIELDS = ("id", "logical_time", "owner", "workflow")
 _BLOCK = re.compile(
     r"\{%[-+]?\s*(?:for|if|elif|else|set|macro|block|include|import|from|extends|raw|call|with|end\w+)\b"
 )
-_BRACES = re.compile(r"\{\{(?:[^{}]|\{[^{}]*+\})*+\}\}")
+_BRACES = re.compile(r"\{\{(?:[^{}]|\{[^{}]*+\})*\}\}")
 _NAME = re.compile(r"(?<![\w.$])(\w++)([.\[]?)")
 _HYPHEN = re.compile(r"\btasks\.(\w+-[\w-]+(?:\.\d[\w-]*)*)")
 
