@@ -54,8 +54,9 @@ def parts(checks: Checks, path: str, known: Mapping[str, Checks]) -> Iterator[tu
     for choice in checks.get("choices", ()):
         yield from parts(choice[0] if isinstance(choice, tuple) else choice, path, known)
     for inner in () if is_json(checks) else WITHIN:
-        if inner in checks:
-            yield from parts(checks[inner], path, known)
+        schemas = checks.get(inner, [])
+        for schema in schemas if isinstance(schemas, list) else [schemas]:  # a tuple has one schema per position
+            yield from parts(schema, path, known)
 
 
 def everything() -> list[tuple[str, Checks]]:
@@ -95,7 +96,7 @@ def is_bounded(part: Checks) -> bool:
         case "dict" if is_json(part):
             return True
         case "list" | "dict" | "tuple" | "set" | "frozenset" | "bytes":
-            return "max_length" in part
+            return "max_length" in part or (part["type"] == "tuple" and "variadic_item_index" not in part)
         case kind:
             return kind not in {"datetime", "date", "time", "timedelta", "decimal", "complex", "generator"}
 

@@ -17,7 +17,7 @@ MAKER, READER = RunId("01h8xk2m01h8xk2m"), RunId("01h8xk2m01h8xk2n")
 
 
 def order(run: RunId, attempt: int, /, **errand: Any) -> Any:
-    fields = {"run": run, "n": 0, "attempt": attempt, "project": "default", "run_site": None}
+    fields = {"run": run, "n": 0, "attempt": attempt, "project": "default", "run_site": None, "iteration": 0}
     return SimpleNamespace(ref=AttemptRef(run, 0, attempt), body={"errand": errand}, **fields)
 
 

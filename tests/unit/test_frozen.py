@@ -12,6 +12,7 @@ from warrener import messages, rules, store
 from warrener.messages.wire import Part
 
 CHANGING = {
+    "Arrivals",
     "Changes",
     "Sorted",
     "RunRow",

@@ -61,7 +61,8 @@ async def brought_back(site: Site, host: Strange, names: list[str]) -> None:
 async def test_only_the_outputs_that_a_job_names_come_back(site: Site) -> None:
     names = ("done/a", "input", str(site.root / "x"), "../x")
     await brought_back(site, Strange(*map(offered, names)), ["done"])
-    files = [path for path in site.root.rglob("*") if path.is_file() and site.work not in path.parents]
+    internal = {site.work, site.root / "replaced"}
+    files = [path for path in site.root.rglob("*") if path.is_file() and internal.isdisjoint(path.parents)]
     assert files == [site.run_folder(ORDER.run) / "done/a"]
     assert files[0].stat().st_mode & 0o7777 == 0o755
 

@@ -38,7 +38,7 @@ def test_age_lifts_what_waits_in_the_window(rig: Rig) -> None:
 
 def test_age_lifts_what_waits_in_the_store_alone(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(store_news, "LIFTED_A_LOOK", 1)
-    old = rig.submit({"old": call()})
+    old = rig.submit({"old": call(deadline="9h")})  # Without a deadline it would have a ready queue to itself.
     rig.wait(seconds=1)
     for number in range(45):
         rig.submit({f"t{n}": call(deadline="1h") for n in range(100)}, RunRequest(key=f"many-{number}"))

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from typing import Any
 
 import pytest
 
-from rig import Hand, Rig, at_once, begin, call, finish
+from rig import Hand, Rig, begin, call, finish
 from warrener.ids import RunId
 from warrener.runs import RunState
 from warrener.states import State
@@ -35,16 +36,18 @@ def test_what_a_map_has_taken_back_is_made_anew(rig: Rig, caller: Hand) -> None:
     run = begin(rig, {**WORK, "back": CLEANUP | {"for_each": [1]}})
     end(rig, caller, {"make": 0, "use": 1, "back[0]": 0})
     reader: Any = rig.store  # all that a rescue file needs of a gateway
-    assert at_once(rescue(run, reader))["tasks"] == {}
+    assert asyncio.run(rescue(run, reader))["tasks"] == {}
     wish(rig, run, "retry")
     assert (rig.states(run)["make"], rig.states(run)["use"]) == (State.ORDERED, State.WAITING)
 
 
-def test_no_task_runs_alone_between_the_tries_of_a_cleanup(rig: Rig, caller: Hand) -> None:
+def test_rerun_of_one_task_between_the_tries_of_a_cleanup_recreates_the_resource(rig: Rig, caller: Hand) -> None:
     run = begin(rig, {**WORK, "back": CLEANUP | {"retry": {"count": 1, "delay": "1h"}}})
     end(rig, caller, {"make": 0, "use": 1, "back": 1})
     wish(rig, run, "rerun", tasks=["use"], alone=True)
-    assert rig.states(run)["use"] is State.FAILED
+    assert rig.states(run) == {"make": State.ORDERED, "use": State.WAITING, "back": State.WAITING}
+    end(rig, caller, {"make": 0, "use": 0, "back": 0})
+    assert rig.run(run).state == RunState.SUCCEEDED
 
 
 @pytest.mark.parametrize("order", [("succeeded", "failed"), ("failed", "succeeded")])
