@@ -14,7 +14,14 @@ from waiting import until
 from warrener.client.on_asyncio import AsyncClient, AsyncRun
 from warrener.errors import Unavailable
 
-pytestmark = [pytest.mark.rabbitmq, pytest.mark.postgresql, pytest.mark.slow, pytest.mark.timeout(400)]
+pytestmark = [
+    pytest.mark.ssh,
+    pytest.mark.slurm,
+    pytest.mark.rabbitmq,
+    pytest.mark.postgresql,
+    pytest.mark.slow,
+    pytest.mark.timeout(400),
+]
 
 SCRIPT = 'echo "$WARRENER_ATTEMPT" >> ran; while [ ! -e go ]; do sleep 0.2; done; echo 7 > "$WARRENER_OUTPUT"'
 
