@@ -103,11 +103,24 @@ def places(name: str, lines: dict[Path, int]) -> Callable[[Path], str]:
     return place
 
 
-def read_yaml(text: str, name: str) -> tuple[Json, dict[Path, int]]:
-    """Read YAML to JSON and the line of every place in it; raises InvalidWorkflow unless it is plain YAML."""
+def read_yaml(text: str, name: str, *, is_params: bool = False) -> tuple[Json, dict[Path, int]]:
+    """Parse a YAML document.
+
+    Args:
+        text: The document.
+        name: What error messages call the document.
+        is_params: The document holds parameter values. List items have no declared type, so an item that may be a
+            label, such as `1.10`, is rejected.
+
+    Returns:
+        The value, and the line of every place in it.
+
+    Raises:
+        InvalidWorkflow: The text is not plain YAML.
+    """
     if says := too_large(text):
         raise InvalidWorkflow([f"{name}: {says}"])
-    tree = _Tree()
+    tree = _Tree(_is_list_item if is_params else _is_parameter_or_item)
     try:
         for event in _events(text):
             tree.take(event)
@@ -157,7 +170,8 @@ _MERGE = "<<"
 class _Tree:
     """Builds the value of one document from its events."""
 
-    def __init__(self) -> None:
+    def __init__(self, may_be_label: Callable[[Path], bool]) -> None:
+        self._may_be_label = may_be_label
         self.value: Json = None
         self.lines: dict[Path, int] = {}
         self._open: list[_Open] = []
@@ -213,7 +227,7 @@ class _Tree:
         if isinstance(value, (int, float)) and not isinstance(value, bool):
             if _is_text_of_a_command(path):
                 return event.value
-            if _is_default(path) and _MAYBE_TEXT.fullmatch(event.value):
+            if _MAYBE_TEXT.fullmatch(event.value) and self._may_be_label(path):
                 says = f"{event.value[:40]} would become {value}; put it in quotes if it is text, or write {value}"
                 raise _NotPlain(event, says)
         return value
@@ -293,15 +307,32 @@ class _Tree:
         inside.key = None
 
 
+def _within_workflow(path: Path) -> Path:
+    """Return a path relative to the innermost workflow, so that sub-workflows are read by the same rules."""
+    while path[:1] == ("workflows",):
+        path = path[2:]
+    return path
+
+
 def _is_text_of_a_command(path: Path) -> bool:
-    return len(path) == _IN_A_COMMAND and path[0] == "tasks" and path[2:4] in {("job", "argv"), ("job", "env")}
+    match _within_workflow(path):
+        case ("tasks", _, "job", "argv" | "args" | "env", _) | ("tasks", _, "job", "before" | "after", "argv", _):
+            return True
+    return False
 
 
-def _is_default(path: Path) -> bool:
-    return path[:1] == ("params",) and (len(path) == 2 or path[2] in ("default", "choices"))  # noqa: PLR2004 - params.NAME
+def _is_list_item(path: Path) -> bool:
+    return bool(path) and isinstance(path[-1], int)
 
 
-_IN_A_COMMAND = len(("tasks", "NAME", "job", "argv", 0))
+def _is_parameter_or_item(path: Path) -> bool:
+    """Return whether a number at this place of a workflow may be meant as text, and no declared type would tell."""
+    match _within_workflow(path):
+        case ("params", _) | ("params", _, "default" | "choices", *_):
+            return True
+        case ("params" | "values", *_) | ("tasks", _, "for_each" | "params", *_) | ("schedule", "params", *_):
+            return _is_list_item(path)
+    return False
 
 
 def _mappings(event: yaml.Event, value: Json) -> list[dict[str, Json]]:

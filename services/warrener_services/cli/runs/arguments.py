@@ -123,13 +123,16 @@ def read_pairs(option: str, pairs: Sequence[str]) -> dict[str, Json]:
 
 
 def _params_file(file: Path) -> dict[str, Json]:
-    return read_mapping(str(file), f"--params {file}")
+    return read_mapping(str(file), f"--params {file}", is_params=True)
 
 
-def read_mapping(file: str, named: str | None = None, *, is_json: bool = False) -> dict[str, Json]:
+def read_mapping(
+    file: str, named: str | None = None, *, is_json: bool = False, is_params: bool = False
+) -> dict[str, Json]:
     """Read a mapping from a file, or from stdin for `-`; raises Refused, which names it.
 
     `is_json`: a program wrote it, so JSON is tried first. YAML changes some characters of JSON, and refuses others.
+    `is_params`: the file holds parameter values; see `read_yaml`.
     """
     named = named or file
     try:
@@ -137,7 +140,7 @@ def read_mapping(file: str, named: str | None = None, *, is_json: bool = False) 
     except (OSError, UnicodeDecodeError) as error:
         reason = error.strerror if isinstance(error, OSError) else "it is no text in UTF-8"
         raise Refused(f"{named}: cannot be read: {reason}") from error
-    value = _json_or_yaml(text, file) if is_json else read_yaml(text, file)[0]
+    value = _json_or_yaml(text, file) if is_json else read_yaml(text, file, is_params=is_params)[0]
     if not isinstance(value, Mapping):
         raise Refused(f"{named}: expected a mapping of names to values")
     return dict(value)
@@ -156,7 +159,7 @@ def _value(definition: Definition, name: str, text: str) -> Json:
     if param is not None and param.type in TEXTS:
         return text
     try:
-        return read_yaml(text, f"-p {name}")[0]
+        return read_yaml(text, f"-p {name}", is_params=True)[0]
     except InvalidWorkflow as error:
         why = "; ".join(problem.partition(": ")[2] for problem in error.problems)
         raise Refused(f"-p {name}={text!r}: this is no YAML value: {why}") from error

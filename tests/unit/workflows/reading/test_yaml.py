@@ -200,3 +200,32 @@ def test_json_is_yaml(value):
 def test_any_text_is_a_workflow_or_an_invalid_one(text):
     with suppress(InvalidWorkflow):
         read_workflow(text, "f.yaml")
+
+
+@pytest.mark.parametrize("outer", ["%s", "{workflows: {inner: %s}}"])
+@pytest.mark.parametrize(
+    "job", ["{argv: [%s]}", "{args: [%s]}", "{env: {V: %s}}", "{before: {argv: [%s]}}", "{after: {argv: [%s]}}"]
+)
+def test_every_command_keeps_numbers_as_written(outer, job):
+    text = outer % f"{{tasks: {{a: {{job: {job}}}}}}}"
+    assert read_yaml(text % "1.10", "f")[0] == read_yaml(text % "'1.10'", "f")[0]
+
+
+@pytest.mark.parametrize("outer", ["%s", "{workflows: {inner: %s}}"])
+@pytest.mark.parametrize(
+    "place",
+    [
+        "{params: {version: %s}}",
+        "{params: {samples: [1.1, %s]}}",
+        "{values: {prod: {samples: [%s]}}}",
+        "{schedule: {params: {samples: [%s]}}}",
+        "{tasks: {a: {params: {samples: [%s]}}}}",
+        "{tasks: {a: {for_each: [1.1, %s]}}}",
+        "{tasks: {a: {for_each: {matrix: {python: [3.9, %s]}}}}}",
+    ],
+)
+def test_label_is_not_silently_read_as_another_number(outer, place):
+    with pytest.raises(InvalidWorkflow, match=r"1\.10 would become 1\.1; put it in quotes"):
+        read_yaml(outer % place % "1.10", "f")
+    for unambiguous in ("'1.10'", "1.2", "10", "1.0", "1e-3"):
+        read_yaml(outer % place % unambiguous, "f")
