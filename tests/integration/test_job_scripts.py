@@ -29,6 +29,12 @@ async def test_failed_command_fails_the_script(worker, text):
     assert (await worker.failure(script(worker, text))).exit_code == 3
 
 
+async def test_closed_pipe_is_explained(worker):
+    failure = await worker.failure(script(worker, "yes | head -1"))
+    assert failure.exit_code == 141
+    assert "(SIGPIPE); if `head` closes a pipe early" in str(failure)
+
+
 @pytest.mark.parametrize(("part", "cause"), [("before", Cause.BEFORE), ("after", Cause.AFTER)])
 async def test_failed_command_fails_before_and_after(worker, part, cause):
     failure = await worker.failure(worker.assignment(**{part: {"shell": "(exit 3) | cat; true"}}))

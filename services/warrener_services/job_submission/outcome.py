@@ -82,6 +82,8 @@ def _how_memory_ran_out(asked: Resources) -> str:
 
 
 def _how_it_exited(code: int) -> str:
+    if code == 128 + signal.SIGPIPE:  # the writer dies silently, so the log does not explain this failure
+        return f"the command ended with exit code {code} (SIGPIPE); if `head` closes a pipe early, append `|| true`"
     if code > 0:
         return f"the command ended with exit code {code}"
     try:

@@ -211,7 +211,10 @@ def _another_go(run: RunDetail, failed: TaskView) -> list[str]:
         return []
     has_lost = run.state in (RunState.FAILED, RunState.CANCELLED)  # only such a run can be retried
     command = f"retry {run.id}" if has_lost else f"rerun {run.id} --from {quote(failed.name)}"
-    return [f"Another go:      warrener {command}"]
+    lines = [f"Another go:      warrener {command}"]
+    if any(task.kind == "stage" and task.state is State.SUCCEEDED for task in run.tasks):
+        lines.append("This does not stage files again. If you have changed an input file, submit a new run.")
+    return lines
 
 
 def _where_to_look(run: RunDetail, failed: Sequence[TaskView]) -> str:

@@ -115,7 +115,7 @@ def revise(
         opened |= whole.closing  # the run goes on, and ends anew
         keeps_outcome = keeps_outcome and not course.closing
     if run.state in FINAL and not opened:
-        raise Unfit("no task of it failed, or has another form")
+        raise Unfit("no task of it failed or has changed; send edited scripts with `--folder`, or use `--from TASK`")
     refuse_busy(whole.at_work(opened))
     ages = [
         (row, row.ready_at, row.queued_at) for row in course.rows.values() if row.state is State.READY and row.ready_at

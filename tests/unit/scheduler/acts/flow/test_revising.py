@@ -20,6 +20,7 @@ from warrener.workflows.submission import definition_row
 from warrener_services.gateway.shown.found import find_run, run_detail
 from warrener_services.scheduler.acts.flow import holding
 
+NOTHING_CHANGED = "no task of it failed or has changed; send edited scripts with `--folder`, or use `--from TASK`"
 TASKS: dict[str, Any] = {
     "first": call(args={"x": "{{ params.x }}"}),
     "second": call(args={"x": "{{ params.x }}"}, needs=["first"]),
@@ -68,7 +69,7 @@ def test_a_task_that_began_before_a_change_takes_its_new_form_when_it_runs_again
     assert rig.take_order("first").body["args"] == {"x": 2}
     for name in ("first", "second", "third"):
         finish(rig, caller, name)
-    assert revise(rig, run, "rerun", TASKS) == "no task of it failed, or has another form"
+    assert revise(rig, run, "rerun", TASKS) == NOTHING_CHANGED
     rig.check()
 
 
@@ -415,7 +416,7 @@ def test_what_waits_to_run_again_takes_its_new_form(rig: Rig, caller: Hand) -> N
 def test_a_run_that_is_over_needs_something_to_do(rig: Rig, caller: Hand) -> None:
     run = begin(rig, {"a": call(), "b": call()}, params=PARAMS)
     end(rig, caller, "a", "b")
-    assert revise(rig, run, "rerun", {"a": call()}) == "no task of it failed, or has another form"
+    assert revise(rig, run, "rerun", {"a": call()}) == NOTHING_CHANGED
     assert rig.run(run).state == RunState.SUCCEEDED
     rig.check()
 
