@@ -21,13 +21,22 @@ def read_text(source: Path | IO[bytes], max_bytes: int = MAX_INPUT_BYTES) -> str
         OSError: The source cannot be read, or is longer than `max_bytes`.
         UnicodeDecodeError: The source is not UTF-8.
     """
+    return read_bytes(source, max_bytes).decode("utf-8-sig").replace("\r\n", "\n").replace("\r", "\n")
+
+
+def read_bytes(source: Path | IO[bytes], max_bytes: int = MAX_INPUT_BYTES) -> bytes:
+    """Read a file, a pipe or a device, and never more than one byte beyond a limit.
+
+    Raises:
+        OSError: The source cannot be read, or is longer than `max_bytes`.
+    """
     if isinstance(source, Path):
         with source.open("rb") as file:
-            return read_text(file, max_bytes)
+            return read_bytes(file, max_bytes)
     data = source.read(max_bytes + 1)
     if len(data) > max_bytes:
         raise OSError(errno.EFBIG, f"it is longer than the limit of {max_bytes:,} bytes")
-    return data.decode("utf-8-sig").replace("\r\n", "\n").replace("\r", "\n")
+    return data
 
 
 def read_lines(stream: IO[bytes], max_line_bytes: int) -> Iterator[bytes]:

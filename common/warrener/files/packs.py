@@ -19,6 +19,7 @@ from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
 from warrener.errors import Refused
+from warrener.files.bounded import read_bytes
 from warrener.files.git import ignored_in
 from warrener.files.regular import open_regular
 
@@ -30,6 +31,7 @@ IGNORE_FILE = ".warrenerignore"
 NOTE = ".warrener-code"
 """The file that says which pack was unpacked in a folder."""
 
+_MAX_IGNORE_BYTES = 64 * 1024
 _NEVER = (".git", ".hg", ".ssh", ".env", ".env.*", ".warrener", NOTE, "__pycache__", ".*_cache", "submit.key")
 _NO_CODE = ("pyvenv.cfg", "orders.key", "keys/orders.key")
 """A folder with one of these is an environment, or has the keys or the state of a deployment."""
@@ -108,9 +110,15 @@ def _check_folders(names: Collection[str]) -> None:
         raise Refused(f"the pack has {min(both)!r} as a file and as a folder")
 
 
+def _ignore_lines(path: Path) -> list[str]:
+    try:
+        return read_bytes(path, _MAX_IGNORE_BYTES).decode(errors="replace").splitlines() if path.is_file() else []
+    except OSError as error:
+        raise Refused(f"cannot read {path}: {error.strerror}") from error
+
+
 def _names(folder: Path) -> Iterator[str]:
-    ignore = folder / IGNORE_FILE
-    lines = ignore.read_text(errors="replace").splitlines() if ignore.is_file() else []
+    lines = _ignore_lines(folder / IGNORE_FILE)
     patterns = [*_NEVER, *(line.strip().rstrip("/") for line in lines if not line.startswith("#"))]
     ignored, left, files = ignored_in(folder), [folder], 0
     while left:

@@ -22,7 +22,9 @@ from pathlib import Path
 from typing import Any
 
 from warrener.errors import Refused
+from warrener.files.bounded import read_bytes, read_text
 from warrener.housekeeping.archive import copy_archive, sync
+from warrener.messages.keys import MAX_KEY_FILE_BYTES
 from warrener.settings import Settings
 from warrener.stores.copies import bring_store_back, copy_store, refuse_used
 
@@ -79,12 +81,15 @@ async def back_up(settings: Settings, folder: Path) -> Backup:
 def read_backup(folder: Path) -> Backup:
     """Check a backup; raises Refused, which names the first file that is missing or differs."""
     try:
-        manifest: dict[str, Any] = json.loads((folder / _MANIFEST).read_text())
+        manifest: dict[str, Any] = json.loads(read_text(folder / _MANIFEST))
         if manifest["format"] != _FORMAT:
             raise Refused(f"{folder} was written by Warrener {manifest['warrener']}: use that version, or a newer one")
         for name, told in manifest["files"].items():
             if not (folder / name).is_file() or _describe(folder / name) != told:
                 raise Refused(f"the backup {folder} is damaged: {name} is missing, or is not as it was written")
+        for path in _keys_in(folder / "keys"):  # a restore installs all of them
+            if (name := str(path.relative_to(folder))) not in manifest["files"]:
+                raise Refused(f"the backup {folder} is damaged: {name} is not in its manifest; remove that file")
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
         raise Refused(f"{folder} is no backup of Warrener: {_MANIFEST} is missing or damaged") from error
     return Backup(folder, manifest)
@@ -107,18 +112,25 @@ async def bring_back(settings: Settings, backup: Backup) -> int:
 def _copy_keys(source: Path, target: Path) -> None:
     target.mkdir(mode=0o700)
     for path in _keys_in(source):
-        _write_private(target / path.name, path.read_bytes())
+        _write_private(target / path.name, _read_key(path))
 
 
 def _bring_keys_back(source: Path, target: Path) -> None:
     target.mkdir(parents=True, exist_ok=True, mode=0o700)
     for path in _keys_in(source):
-        place, content = target / path.name, path.read_bytes()
+        place, content = target / path.name, _read_key(path)
         if place.exists():
-            if place.read_bytes() == content:
+            if _read_key(place) == content:
                 continue
             place.replace(place.with_name(f"{place.name}.replaced"))
         _write_private(place, content)
+
+
+def _read_key(path: Path) -> bytes:
+    try:
+        return read_bytes(path, MAX_KEY_FILE_BYTES)
+    except OSError as error:
+        raise Refused(f"cannot read the key {path}: {error.strerror}") from error
 
 
 def _keys_in(folder: Path) -> Iterator[Path]:

@@ -27,8 +27,12 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from warrener.errors import Forged, InvalidSettings
+from warrener.files.bounded import read_text
 from warrener.ids import AttemptRef, BootId, WorkerName
 from warrener.settings.files import is_open_to_others
+
+MAX_KEY_FILE_BYTES = 4096
+"""A key file holds 64 hexadecimal digits."""
 
 HEADER = "signature"
 _TOKENS = 10_000
@@ -192,7 +196,7 @@ def _read_secret(path: Path) -> bytes:
 
 def _read_hex(path: Path) -> bytes:
     try:
-        content = bytes.fromhex(path.read_text().strip())
+        content = bytes.fromhex(read_text(path, MAX_KEY_FILE_BYTES).strip())
     except FileNotFoundError:
         raise InvalidSettings(
             f"there is no {path}; make the keys of a deployment with `warrener keys {path.parent}`, or"
