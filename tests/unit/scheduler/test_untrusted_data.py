@@ -136,6 +136,24 @@ def test_added_tasks_use_only_secrets_that_the_workflow_names(mill: Mill, added:
         assert f"does not name {DB}" in (mill.task(run).message or "")
 
 
+@pytest.mark.parametrize("is_inner", [False, True])
+@pytest.mark.parametrize(
+    ("task", "says"),
+    [
+        (call(limits=["missing"]), "there is no limit missing"),
+        (call(awaits=[{"workflow": "missing", "runs": "TODAY"}]), "no workflow missing is deployed"),
+    ],
+)
+def test_added_tasks_that_could_never_run_are_rejected(
+    mill: Mill, task: dict[str, Any], says: str, is_inner: bool
+) -> None:
+    run = mill.begin({"a": call(adds=True)})
+    inner = {"tasks": {"b": {"workflow": "inner"}}, "workflows": {"inner": {"tasks": {"c": task}}}}
+    mill.end(run, output=inner if is_inner else {"tasks": {"b": task}})
+    assert mill.run(run).state == RunState.FAILED
+    assert says in (mill.task(run).message or "")
+
+
 @pytest.mark.parametrize("version", ["1;\r--index-url=http://a", "1; os_name\u2028-e .", "1; x --hash=a", "1; x\\"])
 def test_a_value_cannot_put_an_option_into_a_requirements_file(mill: Mill, version: str) -> None:
     run = mill.begin({"a": call(), "b": {"env": {"requirements": ["numpy=={{ tasks.a.output }}", "six"]}}})

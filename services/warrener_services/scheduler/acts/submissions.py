@@ -107,7 +107,7 @@ def _accept_some(tick: Tick, message: Submit, requests: Sequence[RunRequest]) ->
         return [Acceptance(key=run.key, problems=[_TOO_COSTLY]) for run in requests]
     try:
         definition = Definition.read(text)
-        misfits = [*tick.files.wrong_within(definition), *_unknown_limits(tick, definition)]
+        misfits = deployment_problems(tick, definition)
     except InvalidWorkflow as error:
         tick.planning += _A_CHARACTER * len(text)
         # Of many runs, only the first result has all problems: a thousand sentences for each would be too much.
@@ -126,6 +126,11 @@ def _accept_some(tick: Tick, message: Submit, requests: Sequence[RunRequest]) ->
     if any(result.new and result.run for result in results):
         tick.runs.define(definition)
     return results
+
+
+def deployment_problems(tick: Tick, definition: Definition) -> list[str]:
+    """Return why this deployment cannot run a valid definition: the targets of its sub-workflows, and its limits."""
+    return [*tick.files.wrong_within(definition), *_unknown_limits(tick, definition)]
 
 
 def _unknown_limits(tick: Tick, definition: Definition) -> list[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+from warrener.dispatch.door import unmeetable, windows_of
 from warrener.errors import InvalidWorkflow
 from warrener.runs import RunState
 from warrener.store.runs import RunRow
@@ -12,6 +13,7 @@ from warrener.values.json_text import Json
 from warrener.workflows.definition import Definition
 from warrener.workflows.fields.policy import is_said
 from warrener.workflows.mending.revision import added_in, has_tasks, with_added
+from warrener_services.scheduler.acts.submissions import deployment_problems
 from warrener_services.scheduler.tick.tick import Tick
 
 from .closing import close
@@ -33,7 +35,7 @@ def add_tasks(tick: Tick, row: TaskRow, output: str) -> str:
     except ValueError as error:  # a damaged row
         return f"its run can take no further tasks: {error}"
     try:
-        definition = Definition.parse(with_added(json.loads(text), row.name, json.loads(output)), converts=False)
+        definition = _with_added(tick, run, text, row.name, json.loads(output))
         tick.runs.define(definition)
         revise(tick, run, course, {"digest": definition.digest})
     except (InvalidWorkflow, Unfit) as error:
@@ -48,10 +50,30 @@ def grown_by(tick: Tick, run: RunRow, row: TaskRow, output: Json) -> dict[str, s
         return None
     refuse_large(run)
     try:
-        grown = Definition.parse(
-            with_added(json.loads(text), row.name, output if has_tasks(output) else {"tasks": {}}), converts=False
-        )
+        grown = _with_added(tick, run, text, row.name, output if has_tasks(output) else {"tasks": {}})
     except InvalidWorkflow as error:
         raise Unfit(f"this output of {row.name} adds no right tasks: {error}") from error
     tick.runs.define(grown)
     return {"digest": grown.digest}
+
+
+def _with_added(tick: Tick, run: RunRow, text: str, parent: str, output: Json) -> Definition:
+    """Return the definition of a run with the tasks of an output, which get the checks of a submission.
+
+    Raises:
+        InvalidWorkflow: The added tasks have problems. Those that the run already had do not count.
+    """
+    definition = Definition.parse(with_added(json.loads(text), parent, output), converts=False)
+    if problems := deployment_problems(tick, definition):
+        known = set(deployment_problems(tick, Definition.accepted(text)))
+        problems = [problem for problem in problems if problem not in known]
+    grown = definition.definition
+    added = {
+        "workflow": grown["workflow"],
+        "schedule": grown.get("schedule"),
+        "tasks": {name: grown["tasks"][name] for name in output["tasks"]},
+        "workflows": output.get("workflows") if output["tasks"] else None,
+    }
+    if problems := [*problems, *unmeetable(tick.tx, run, windows_of(added))]:
+        raise InvalidWorkflow(problems)
+    return definition
