@@ -16,13 +16,12 @@ from warrener.dispatch.conditions.sensors import LOOK
 from warrener.dispatch.consuming.consumption import Consumption
 from warrener.dispatch.consuming.effects import RunMaking
 from warrener.dispatch.datasets import tell_stale
-from warrener.dispatch.journal import Journal, turn_at
+from warrener.dispatch.journal import SHARE_S, Journal, turn_at
 from warrener.dispatch.memos import MemoReading
 from warrener.dispatch.upkeep import drop_old_entries, drop_old_results
 from warrener.dispatch.wait_rows import ChangedWaits
 from warrener.dispatch.waits import end_wait, look_at_waits
 from warrener.errors import Unavailable, in_short
-from warrener.ids import RunId
 from warrener.messages.looks import Sighting
 from warrener.rules.alerts import Alert, AlertKind
 from warrener.store import Store, Transaction
@@ -32,7 +31,7 @@ log = structlog.get_logger(__name__)
 
 _AT_ONCE = {"memos": 500, "waits": 300, "consumers": 1, "datasets": 100, "results": 200, "entries": 100}
 _ASIDE = _SEEN_FOR = timedelta(minutes=1)
-_BUSY_FOR, _MAX_BUSY_RUNS = timedelta(seconds=5), 200
+_BUSY_FOR, _MAX_EXCLUDED = timedelta(seconds=5), 200
 _GATHER = timedelta(seconds=0.5)
 _UPKEEP = {"datasets": tell_stale, "results": drop_old_results, "entries": drop_old_entries}
 
@@ -51,8 +50,13 @@ class Dispatcher:
         """The shards whose owners should be woken."""
         self._limits, self._is_behind = dict(_AT_ONCE), False
         self._aside: dict[str, datetime] = {}
-        self._busy_runs: dict[RunId, datetime] = {}
-        """The runs whose waits have recently filled a turn, with the time until which other runs go first."""
+        self._busy_waits: dict[tuple[str, str], datetime] = {}
+        """The owners and runs whose waits have recently filled a turn, with the time until which others go first."""
+        self._consumer_usage: dict[str, tuple[float, datetime]] = {}
+        """The CPU seconds that each owner's consumers have recently used, and when that is forgotten."""
+        self._may_overtake = False
+        """Whether the next consumer may be chosen out of order. That happens in every second turn at most."""
+        self._last_consumer: str | None = None
 
     async def step(self) -> datetime | None:
         """Take one turn at each table with work; return when the next step is due. Raises StoreUnavailable."""
@@ -107,20 +111,35 @@ class Dispatcher:
             case "waits":
                 self._look_at_waits(journal, limit)
             case "consumers":
-                for row in rows.consumers.due(journal.now, limit):
-                    Consumption(journal, row, self._making).go_on()
+                self._run_consumer(journal)
             case _:
                 _UPKEEP[table](journal, limit)
 
+    def _run_consumer(self, journal: Journal) -> None:
+        """Give one consumer a turn. The consumers of quiet owners can overtake those of busy owners."""
+        now, consumers = journal.now, journal.rows.consumers
+        usage = self._consumer_usage = {owner: one for owner, one in self._consumer_usage.items() if now < one[1]}
+        busy = [owner for owner, (used_s, _) in usage.items() if used_s >= SHARE_S]
+        self._last_consumer = None
+        quiet = consumers.due(now, 1, ("owner", busy[-_MAX_EXCLUDED:])) if busy and self._may_overtake else []
+        self._may_overtake = not quiet
+        for row in quiet or consumers.due(now, 1):
+            self._last_consumer, started_s = row.name, self._cpu_clock()
+            Consumption(journal, row, self._making).go_on()
+            used_s, until = usage.get(row.owner, (0.0, now + _BUSY_FOR))
+            usage[row.owner] = used_s + self._cpu_clock() - started_s, until
+
     def _look_at_waits(self, journal: Journal, limit: int) -> None:
-        """Check the waits that are due. Those of runs that have recently filled a turn come last."""
-        busy = self._busy_runs = {run: until for run, until in self._busy_runs.items() if journal.now < until}
+        """Check the waits that are due. Those of owners and runs that have recently filled a turn come last."""
+        busy = self._busy_waits = {key: until for key, until in self._busy_waits.items() if journal.now < until}
         due = journal.rows.waits.due(journal.now, limit)
         if busy and limit > 1:  # with a limit of 1, `_narrow` is looking for the first row
-            others = journal.rows.waits.due(journal.now, limit, ("root", [*busy][-_MAX_BUSY_RUNS:]))
-            due = [*{wait.name: wait for wait in (*others, *due)}.values()]
-        for run in look_at_waits(journal, due, self.lookout, last=busy):
-            busy[run] = journal.now + _BUSY_FOR
+            for column in ("owner", "root"):
+                excluded = [value for its, value in busy if its == column][-_MAX_EXCLUDED:]
+                due += journal.rows.waits.due(journal.now, limit, (column, excluded))
+            due = [*{wait.name: wait for wait in due}.values()]
+        for key in look_at_waits(journal, due, self.lookout, last=busy):
+            busy[key] = journal.now + _BUSY_FOR
 
     async def _narrow(self, table: str, error: Exception) -> None:
         """Take fewer rows after a turn that has raised, until one is to blame."""
@@ -129,13 +148,13 @@ class Dispatcher:
             return
         log.error("the dispatcher cannot work with a row", table=table, exc_info=error)
         self._aside[table] = self._now() + _ASIDE  # it holds if not even this can be done
-        await self._turn(partial(_set_aside, table, in_short(error)))
+        await self._turn(partial(_set_aside, table, in_short(error), self._last_consumer))
         if table not in _UPKEEP:
             del self._aside[table]
 
 
-def _set_aside(table: str, fault: str, journal: Journal) -> None:
-    """Get the first row of a table out of the way, and tell the admins."""
+def _set_aside(table: str, fault: str, last_consumer: str | None, journal: Journal) -> None:
+    """Get the first row of a table, or the consumer that had the last turn, out of the way, and tell the admins."""
     rows, says, name, kept = journal.rows, f"the dispatcher cannot work with it: {fault}", table, ""
     for memo in rows.first_memos(1)[0] if table == "memos" else ():
         rows.memos.drop([memo.id])
@@ -145,7 +164,7 @@ def _set_aside(table: str, fault: str, journal: Journal) -> None:
         waits, name = ChangedWaits(journal, ()), f"the wait {wait.name}"
         end_wait(journal, waits, wait._replace(progress="[]"), WaitFinding(WakeReason.REFUSED, says))
         waits.save()
-    for consumer in rows.consumers.due(journal.now, 1) if table == "consumers" else ():
+    for consumer in rows.consumers.get([last_consumer]).values() if table == "consumers" and last_consumer else ():
         rows.consumers.put(consumer._replace(due_at=journal.now + _ASIDE, blocked=says))
         name = consumer.name
     journal.alert(Alert(AlertKind.ROW_ASIDE, name, f"{name}: {says}", excerpt=kept))

@@ -16,7 +16,7 @@ from warrener.dispatch.conditions.windows import look_at_window
 from warrener.dispatch.journal import Journal
 from warrener.dispatch.wait_rows import ChangedWaits
 from warrener.errors import TaskFailed
-from warrener.ids import RunId, shard_of
+from warrener.ids import shard_of
 from warrener.rules.alerts import Alert, AlertKind, one_line
 from warrener.rules.retries import duration_text
 from warrener.store.dispatch import LOAN, ReadRow, WaitRow, WakeReason, Wakeup
@@ -38,22 +38,26 @@ _TOO_WIDE = (
 
 
 def look_at_waits(
-    journal: Journal, due: Sequence[WaitRow], lookout: Lookout, last: Container[RunId] = ()
-) -> list[RunId]:
+    journal: Journal, due: Sequence[WaitRow], lookout: Lookout, last: Container[tuple[str, str]] = ()
+) -> list[tuple[str, str]]:
     """Look at waits, the oldest first, and wake the tasks of those that are over.
 
     Args:
         journal: The current turn.
         due: The waits to check.
         lookout: The sensor results.
-        last: The top-level runs whose waits come after all others.
+        last: The owners and top-level runs whose waits come after the others, as `("owner", …)` and `("root", …)`.
 
     Returns:
-        The top-level run that used the most CPU time, if the turn ended early; otherwise nothing.
+        The owner and the top-level run that used the most CPU time, if the turn ended early; otherwise nothing.
     """
-    used_s = defaultdict[RunId, float](float)
+    by_owner_s, by_run_s = defaultdict[str, float](float), defaultdict[str, float](float)
     inquiry, waits, reads = Inquiry(journal, lookout), ChangedWaits(journal, due), set[ReadRow]()
-    for wait in sorted(due, key=lambda one: (one.root in last, one.due_at, one.at, one.run, one.n)):
+    in_turn = sorted(
+        due,
+        key=lambda one: (("owner", one.owner) in last, ("root", one.root) in last, one.due_at, one.at, one.run, one.n),
+    )
+    for wait in in_turn:
         started_s = journal.cpu_clock()
         conditions = json.loads(wait.conditions)
         findings = _findings(inquiry, wait, conditions)
@@ -71,12 +75,16 @@ def look_at_waits(
         else:
             waits.now[wait.name] = _going_on(journal, wait, conditions, findings)
         journal.work += _A_WAIT + _A_CHARACTER * (len(wait.conditions) + len(waits.now[wait.name].progress))
-        used_s[wait.root] += journal.cpu_clock() - started_s
+        used_s = journal.cpu_clock() - started_s
+        by_owner_s[wait.owner] += used_s
+        by_run_s[wait.root] += used_s
         if journal.is_long:
             break
     journal.rows.reads.put(*sorted(reads), keep=True)
     waits.save()
-    return [max(used_s, key=used_s.__getitem__)] if journal.is_long and any(used_s.values()) else []
+    if not journal.is_long or not any(by_run_s.values()):
+        return []
+    return [("owner", max(by_owner_s, key=by_owner_s.__getitem__)), ("root", max(by_run_s, key=by_run_s.__getitem__))]
 
 
 def end_wait(journal: Journal, waits: ChangedWaits, wait: WaitRow, finding: WaitFinding) -> None:

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 from warrener.ids import RunId
 from warrener.rules.data.circuits import Circuit
 from warrener.rules.data.urgency import Urgency
+from warrener.store.runs import Exclusion
 
 R = TypeVar("R")
 
@@ -223,6 +224,7 @@ class WaitRow(NamedTuple):
     says: str = ""
     is_open: bool = True
     is_stuck: bool = False
+    owner: str = ""
 
 
 class InterestRow(NamedTuple):
@@ -363,7 +365,7 @@ class DispatchRows(Protocol):
         """Return the oldest memos, fewer if they are long, and whether these are all."""
         ...
 
-    def wakeups_of(self, shards: Collection[int], limit: int) -> Sequence[Wakeup]: ...
+    def wakeups_of(self, shards: Collection[int], limit: int, exclude: Exclusion | None = None) -> Sequence[Wakeup]: ...
     def page(self, topic: str, after: int, limit: int, key: str | None = None) -> tuple[Sequence[EntryRow], bool]:
         """Return the next entries of a topic, fewer if they are long, and whether these are all."""
         ...

@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Literal, NamedTuple, Protocol
 
 from warrener.ids import RunId
-from warrener.store.runs import RunRow
+from warrener.store.runs import Exclusion, RunRow
 
 What = Literal[
     "cancel", "retry", "rerun", "skip", "pause", "resume", "approve", "reject", "halt", "change", "add", "rescue",
@@ -81,7 +81,7 @@ class Intervention:
 class Intents(Protocol):
     """The intents that no owner has carried out yet, and the interventions that came of the others."""
 
-    def pending(self, shards: Collection[int], limit: int) -> Sequence[Intent]:
+    def pending(self, shards: Collection[int], limit: int, exclude: Exclusion | None = None) -> Sequence[Intent]:
         """Return the intents for these shards that are not deferred, oldest first."""
         ...
 

@@ -166,11 +166,13 @@ class OriginSlot(NamedTuple):
 class Schedules(Protocol):
     """Deployed workflows and their backfills."""
 
-    def stirs(self, shards: Collection[int], limit: int) -> Mapping[int, str]:
+    def stirs(self, shards: Collection[int], limit: int, exclude_owners: Sequence[str] = ()) -> Mapping[int, str]:
         """Return the schedules of the oldest stirs, by the ids of the stirs."""
         ...
 
-    def due(self, shards: Collection[int], by: datetime, limit: int) -> Mapping[str, datetime]:
+    def due(
+        self, shards: Collection[int], by: datetime, limit: int, exclude_owners: Sequence[str] = ()
+    ) -> Mapping[str, datetime]:
         """Return when schedules are due, up to a moment; the earliest first."""
         ...
 

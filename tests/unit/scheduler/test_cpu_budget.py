@@ -24,12 +24,15 @@ from warrener.ids import RunId
 from warrener.messages.hints import Wake
 from warrener.messages.submissions import RunRequest, Submit
 from warrener.runs import FINAL, RunState
+from warrener.store import Changes
+from warrener.store.intents import Wish
 from warrener.workflows.definition import Definition
 from warrener.workflows.templates.filters import FILTERS, Budget, Effort, TemplateProblem
 from warrener.workflows.templates.templates import compile_expression
 from warrener_services.gateway import accepting
 from warrener_services.gateway.callers import HOLDER
-from warrener_services.scheduler.acts import store_news
+from warrener_services.scheduler.acts import store_news, wakeups
+from warrener_services.scheduler.acts.time import schedules
 
 SLOW = "{{ 'x' | upper }}"
 SWITCH = {"switch": {"on": "1", "cases": {"1": "a"}}}
@@ -238,6 +241,93 @@ def test_expensive_waits_do_not_delay_those_of_other_runs(harness: Harness) -> N
     harness.round()
     run = accept(harness, {"a": call(cache={"key": "k"})}, "quick", owner="other")
     assert 0 < harness.cpu_until_end(run) < 1.5
+
+
+def _cached_run_of_another_owner(harness: Harness) -> RunId:
+    return accept(harness, {"a": call(cache={"key": "k"})}, "quick", owner="other", workflow="quick")
+
+
+def test_the_waits_of_many_runs_of_one_owner_do_not_delay_another_owner(harness: Harness) -> None:
+    slow = call(awaits=[{"event": "e", "match": "'x' | upper == 'y'"}])
+    for n in range(30):
+        accept(harness, {"a": slow}, f"k{n}")
+    harness.settle()
+    harness.client.signal("e", {})
+    harness.cost_s = 0.1
+    harness.round()
+    assert 0 < harness.cpu_until_end(_cached_run_of_another_owner(harness)) < 1.5
+
+
+def test_a_backlog_of_ended_waits_does_not_delay_another_owner(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(wakeups, "_AT_ONCE", 10)
+    harness.begin({f"t{n}": call(args={"x": SLOW + "{{ awaited[0] }}"}, awaits=[{"event": "e"}]) for n in range(60)})
+    harness.client.signal("e", {})
+    harness.cost_s = 0.1
+    harness.round()
+    run = accept(harness, {"s": {**SWITCH, "awaits": [{"event": "e"}]}}, "quick", owner="other", workflow="quick")
+    assert harness.cpu_until_end(run) < 2
+
+
+def test_a_backlog_of_commands_does_not_delay_the_cancel_of_another_owner(harness: Harness) -> None:
+    waiting = call(awaits=[{"event": "e"}])
+    tasks = {"a": waiting, "b": call(needs=["a"], args={"x": "{{ run.id | upper }}"})}
+    runs = [accept(harness, tasks, f"k{n}") for n in range(40)]
+    run = harness.begin({"a": waiting}, "quick", owner="other")
+    changes = [Wish(one, "change", harness.now, detail='{"priority":7}') for one in runs]
+    harness.do(lambda tx: tx.write(Changes(wanted=[*changes, Wish(run, "cancel", harness.now)])))
+    harness.cost_s = 0.1
+    assert harness.cpu_until_end(run) < 1
+
+
+def test_many_schedules_of_one_owner_do_not_delay_another_owner(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(schedules, "_AT_ONCE", 5)
+    slow = {"params": {"p": {"type": "string"}}, "schedule": {"cron": "* * * * *", "params": {"p": SLOW}}}
+    for n in range(20):
+        harness.client.deploy({"workflow": f"w{n}", "tasks": {"s": SWITCH}, **slow})
+    harness.client.deploy({"workflow": "zz", "tasks": {"s": SWITCH}, "schedule": {"cron": "* * * * *"}}, owner="other")
+    harness.settle()
+    harness.cost_s, harness.now = 0.1, harness.now + timedelta(seconds=61)
+    for _ in range(5):
+        harness.round()
+    assert len(harness.runs_of("zz")) == 1
+    assert 0 < harness.cpu_s < 1
+
+
+def test_many_sources_of_one_owner_do_not_delay_another_owner(harness: Harness) -> None:
+    slow = {"filter": "'x' | upper == 'y'", "map": {"signal": "e"}}
+    harness.client.apply_sources({"sources": {f"s{n}": slow for n in range(15)}})
+    harness.put_up("zz", {"s": SWITCH})
+    harness.client.apply_sources({"sources": {"zz": {"map": {"run": "zz", "params": {}}}}})
+    harness.do(lambda tx: tx.dispatch.consumers.put(tx.dispatch.consumers.find(20)[-1]._replace(owner="other")))
+    for name in [*(f"s{n}" for n in range(15)), "zz"]:
+        harness.now += timedelta(milliseconds=1)
+        harness.client.ingest(name, ["{}"])
+    harness.cost_s = 0.2
+    for _ in range(3):
+        at_once(harness.dispatcher.step())
+    assert len(harness.runs_of("zz")) == 1
+    harness.settle()
+    assert harness.cpu_s == pytest.approx(15 * 0.2)
+
+
+@pytest.mark.parametrize("names", [1, 12])
+def test_inner_runs_that_end_together_neither_stall_a_tick_nor_fail(harness: Harness, names: int) -> None:
+    repeat = {"until": "'x' | upper == 'X' or output.run == ''", "max": 2}
+    tasks = {f"t{n}": {"workflow": f"i{n % names}", "repeat": repeat, "timeout": "1h"} for n in range(12)}
+    run = harness.begin(tasks, top={"workflows": {f"i{n}": {"tasks": {"a": call()}} for n in range(names)}})
+    harness.cost_s = 0.2
+    for _ in range(400):
+        before_s = harness.cpu_s
+        harness.round()
+        assert harness.cpu_s - before_s < 1
+        if harness.run(run).state in FINAL:
+            break
+    assert harness.run(run).state == RunState.SUCCEEDED
+    harness.check()
 
 
 @pytest.mark.parametrize(("templates", "needs_a_process"), [(20, False), (150, True)])

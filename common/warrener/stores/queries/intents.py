@@ -11,6 +11,7 @@ from sqlalchemy import ColumnElement, Connection, Integer, Select, Table, bindpa
 
 from warrener.ids import RunId
 from warrener.store.intents import Intent, Intervention
+from warrener.store.runs import Exclusion
 from warrener.stores.queries.shards import among, owned
 from warrener.stores.rows import texts
 from warrener.stores.tables import IS_PENDING, intents, interventions, runs
@@ -24,8 +25,11 @@ class SqlIntents:
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
-    def pending(self, shards: Collection[int], limit: int) -> Sequence[Intent]:
-        return [Intent(*row) for row in self._connection.execute(_pending(owned(shards)), {"limit": limit})]
+    def pending(self, shards: Collection[int], limit: int, exclude: Exclusion | None = None) -> Sequence[Intent]:
+        query = _pending(owned(shards))
+        if exclude is not None:
+            query = query.where(is_not_excluded(intents.c.run, exclude))
+        return [Intent(*row) for row in self._connection.execute(query, {"limit": limit})]
 
     def of_run(self, run: RunId) -> Sequence[Intent]:
         return [Intent(*row) for row in self._connection.execute(_of_run(), {"run": run})]
@@ -43,6 +47,13 @@ class SqlIntents:
 
     def interventions(self, run: RunId) -> Sequence[Intervention]:
         return [Intervention(*row) for row in self._connection.execute(_interventions(), {"run": run})]
+
+
+def is_not_excluded(run: ColumnElement[str], exclude: Exclusion) -> ColumnElement[bool]:
+    """Return the condition that a column refers to a run of none of the excluded owners and workflows."""
+    return exists().where(
+        runs.c.id == run, runs.c.owner.not_in(exclude.owners), runs.c.workflow.not_in(exclude.workflows)
+    )
 
 
 def is_wanted() -> ColumnElement[bool]:

@@ -22,7 +22,7 @@ from warrener_services.scheduler.acts.placing.candidates import places
 from warrener_services.scheduler.tick.tick import Tick
 
 from .claims import may_be_taken
-from .flow.children import time_out_child
+from .flow.children import on_parent_due
 from .flow.successors import stand_in_line
 from .grace import due_within_grace, expire_if_late, grace_deadline
 from .hosts.suspicion import is_dead, note_death, note_silence
@@ -50,7 +50,7 @@ def on_due(tick: Tick, loaded: TaskRow) -> None:
         case State.WAITING:
             stand_in_line(tick, row)
         case State.DEFERRED if works_within(row):
-            time_out_child(tick, row)
+            on_parent_due(tick, row)
         case State.DEFERRED:
             _unanswered(tick, row)
         case State.READY:

@@ -63,7 +63,9 @@ def look_around(tick: Tick) -> None:
     wanted = tick.tx.intents.pending(book.epochs, limit)
     begun: set[RunId] = set()  # runs with an intent that takes longer: the next one has to wait for it
     in_parts = {run for run, growth in book.growths.items() if growth.intent is not None}
-    for intent in _each(tick, _in_order(tick, wanted), lambda intent: (intent.run, intent.id)):
+    for intent in _each(
+        tick, _in_order(tick, _with_quiet_intents(tick, wanted, limit)), lambda intent: (intent.run, intent.id)
+    ):
         if intent.run in in_parts or intent.id in tick.changes.done:
             continue
         if not tick.full and (intent.run not in begun or _overtakes_rerun(tick, intent)) and _carry_out(tick, intent):
@@ -96,6 +98,14 @@ def _expand_accepted(tick: Tick, page: Sequence[tuple[RunRow, str | None]], limi
             with tick.cpu.step(run):
                 take_up(tick, run, definition)
     tick.cpu.next_phase()
+
+
+def _with_quiet_intents(tick: Tick, page: Sequence[Intent], limit: int) -> list[Intent]:
+    """Return a page of intents, followed by those of quiet workflows that are queued behind it."""
+    found = {one.id: one for one in page}
+    for exclusion in tick.cpu.exclusions("intents") if len(page) == limit else ():
+        found |= {one.id: one for one in tick.tx.intents.pending(tick.book.epochs, limit, exclusion)}
+    return [found[key] for key in sorted(found)]
 
 
 def _overtakes_rerun(tick: Tick, intent: Intent) -> bool:

@@ -33,7 +33,11 @@ def heed_wakeups(tick: Tick) -> None:
     if not book.dispatch.is_woken or not book.epochs:
         return
     limit = _AT_ONCE + len(book.aside)
-    wakeups = tick.tx.dispatch.wakeups_of(book.epochs, limit)
+    page = tick.tx.dispatch.wakeups_of(book.epochs, limit)
+    found = {one.id: one for one in page}
+    for exclusion in tick.cpu.exclusions("wakeups") if len(page) == limit else ():
+        found |= {one.id: one for one in tick.tx.dispatch.wakeups_of(book.epochs, limit, exclusion)}
+    wakeups = [found[key] for key in sorted(found)]
     rows = tick.tx.tasks.load([TaskRef(one.run, one.n) for one in wakeups])
     is_postponed = False
     tick.cpu.next_phase()
@@ -53,7 +57,7 @@ def heed_wakeups(tick: Tick) -> None:
             with tick.cpu.step(row):
                 _wake(tick, row, one)
     tick.doing = None
-    book.dispatch.is_woken = is_postponed or len(wakeups) == limit
+    book.dispatch.is_woken = is_postponed or len(page) == limit
     if book.dispatch.is_woken and not is_postponed:
         book.look_by(tick.now)
 

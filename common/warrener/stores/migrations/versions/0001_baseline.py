@@ -869,6 +869,7 @@ def upgrade() -> None:  # noqa: PLR0915 - one statement for each table and index
         sa.Column("says", sa.Text, nullable=False),
         sa.Column("is_open", sa.Boolean, nullable=False),
         sa.Column("is_stuck", sa.Boolean, nullable=False),
+        sa.Column("owner", sa.Text, nullable=False),
         sa.PrimaryKeyConstraint("name"),
     )
     _create_partial_index("waits_due_at", "waits", ["due_at"], '"due_at" IS NOT NULL')

@@ -29,7 +29,9 @@ from warrener.rules.data.urgency import Urgency, greatest
 from warrener.runs import RunState
 from warrener.store.dispatch import ANY, LOAN, EntryRow, Memo, RunOfTime, VersionRow, Wakeup
 from warrener.store.intents import REOPENING
+from warrener.store.runs import Exclusion
 from warrener.stores.queries.dispatch.keyed import LIMIT, SqlKeyed, is_among
+from warrener.stores.queries.intents import is_not_excluded
 from warrener.stores.queries.shards import among, owned
 from warrener.stores.rows import Rows, one_of
 from warrener.stores.tables import (
@@ -102,8 +104,11 @@ class SqlDispatchRows:
     def first_memos(self, limit: int) -> tuple[Sequence[Memo], bool]:
         return self._page(memos, 0, limit)
 
-    def wakeups_of(self, shards: Collection[int], limit: int) -> Sequence[Wakeup]:
-        return [*self.wakeups.read(_wakeups(owned(shards)), {"limit": limit})]
+    def wakeups_of(self, shards: Collection[int], limit: int, exclude: Exclusion | None = None) -> Sequence[Wakeup]:
+        query = _wakeups(owned(shards))
+        if exclude is not None:
+            query = query.where(is_not_excluded(wakeups.c.run, exclude))
+        return [*self.wakeups.read(query, {"limit": limit})]
 
     def page(self, topic: str, after: int, limit: int, key: str | None = None) -> tuple[Sequence[EntryRow], bool]:
         return self._page(entries, after, limit, topic=topic, **({} if key is None else {"key": key}))

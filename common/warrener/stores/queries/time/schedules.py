@@ -53,11 +53,19 @@ class SqlSchedules:
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
-    def stirs(self, shards: Collection[int], limit: int) -> Mapping[int, str]:
-        return {row[0]: row[1] for row in self._connection.execute(_stirs(owned(shards)), {"limit": limit})}
+    def stirs(self, shards: Collection[int], limit: int, exclude_owners: Sequence[str] = ()) -> Mapping[int, str]:
+        query = _stirs(owned(shards))
+        if exclude_owners:
+            query = query.where(schedules.c.name == stirs.c.schedule, _is_not_owned_by(exclude_owners))
+        return {row[0]: row[1] for row in self._connection.execute(query, {"limit": limit})}
 
-    def due(self, shards: Collection[int], by: datetime, limit: int) -> Mapping[str, datetime]:
-        return {row[0]: row[1] for row in self._connection.execute(_due(owned(shards)), {"by": by, "limit": limit})}
+    def due(
+        self, shards: Collection[int], by: datetime, limit: int, exclude_owners: Sequence[str] = ()
+    ) -> Mapping[str, datetime]:
+        query = _due(owned(shards))
+        if exclude_owners:
+            query = query.where(_is_not_owned_by(exclude_owners))
+        return {row[0]: row[1] for row in self._connection.execute(query, {"by": by, "limit": limit})}
 
     def load(self, names: Collection[str]) -> dict[str, ScheduleRow]:
         query, given = _by_names(self._connection.dialect.name)
@@ -166,6 +174,12 @@ def _stirs(shards: tuple[int, ...]) -> Select[Any]:
 def _due(shards: tuple[int, ...]) -> Select[Any]:
     ours = schedules.c.due_at <= bindparam("by"), among(schedules.c.shard, shards)
     return select(schedules.c.name, schedules.c.due_at).where(*ours).order_by(schedules.c.due_at).limit(_LIMIT)
+
+
+def _is_not_owned_by(owners: Sequence[str]) -> ColumnElement[bool]:
+    """Return the condition that the current version of a schedule belongs to none of these owners."""
+    is_current = deployed.c.schedule == schedules.c.name, deployed.c.version == schedules.c.version
+    return select(deployed.c.owner).where(*is_current, deployed.c.owner.not_in(owners)).exists()
 
 
 @lru_cache

@@ -101,6 +101,7 @@ def begin_wait(
     fields = {
         "run": row.run, "n": row.n, "root": runs_around(tick, row.run)[-1].id, "project": row.project, "ticket": ticket,
         "conditions": conditions, "priority": priority, "deadline_at": deadline_at.isoformat(), "path_s": path_s,
+        "owner": row.owner,
     }  # fmt: skip
     if sort == AWAITS:
         fields["at"] = packed["waited"]["since"]

@@ -96,14 +96,28 @@ def pass_urgency_down(tick: Tick, row: TaskRow, *, with_priority: bool = True) -
         tick.book.look_by(tick.now)
 
 
-def time_out_child(tick: Tick, row: TaskRow) -> None:
-    """Cancel the run that works for a task whose time is over; the task fails when that run has ended."""
+def on_parent_due(tick: Tick, row: TaskRow) -> None:
+    """Handle a due task that has an inner run: its end was postponed, or its timeout is over.
+
+    After a timeout the inner run is cancelled, and the task fails when that run has ended.
+    """
+    loaded = tick.tx.runs.child_of(row.ref)
+    assert loaded is not None, "its time began with that run"
+    child = tick.runs.fresh(loaded)
+    if child.state == RunState.SUCCEEDED and not tick.cpu.allows(row):
+        return  # it stays due
     tick.note(row)
-    row.due_at = None
-    child = tick.tx.runs.child_of(row.ref)
-    assert child is not None, "its time began with that run"
-    row.message = _works(child)  # due tasks are read without their messages
-    _cancel(tick, tick.runs.fresh(child), "the task that it works for has timed out")
+    row.due_at, row.message = None, _works(child)  # due tasks are read without their messages
+    if child.state == RunState.SUCCEEDED:
+        end_parent(tick, child)
+        return
+    timeout_s = policy_of(policy_for(tick, row)).timeout_s
+    if timeout_s is None or row.ordered_at is None:
+        return  # an operator restarted the inner run while the end of the task was postponed
+    if (timeout_at := row.ordered_at + timedelta(seconds=timeout_s)) > tick.now:
+        row.due_at = timeout_at
+        return
+    _cancel(tick, child, "the task that it works for has timed out")
     if row.cause != Cause.CANCELLED:
         row.cause = Cause.TIMEOUT
 
@@ -216,9 +230,7 @@ def end_parent(tick: Tick, child: RunRow) -> None:
     if fail_damaged(tick, row):
         return
     if child.state == RunState.SUCCEEDED:
-        output = _outputs(tick, child)
-        if not begins_again(tick, row, output):
-            succeed(tick, row, Move.DECIDE, cause=None, message=None, output=output)
+        _succeed_parent(tick, row, child)
         return
     cause, how = Cause.ERROR, "was cancelled" if child.state == RunState.CANCELLED else "has failed"
     if row.cause == Cause.TIMEOUT:
@@ -229,6 +241,19 @@ def end_parent(tick: Tick, child: RunRow) -> None:
         tick.move(row, Move.FAIL, cause=cause, message=message, tries=row.tries + 1)
     else:
         tick.retry(row, delay, cause, message, None, worker=None)
+
+
+def _succeed_parent(tick: Tick, row: TaskRow, child: RunRow) -> None:
+    """Apply the result of an inner run. Many can end at once, so the CPU budget may leave this to `on_parent_due`."""
+    has_templates = is_said(row.policy, "repeats") or is_said(row.policy, "dispatched")
+    if has_templates and not tick.cpu.allows(row):
+        tick.note(row)
+        row.due_at = tick.now
+        return
+    with tick.cpu.step(row):
+        output = _outputs(tick, child)
+        if not begins_again(tick, row, output):
+            succeed(tick, row, Move.DECIDE, cause=None, message=None, output=output)
 
 
 def _outputs(tick: Tick, child: RunRow) -> str:

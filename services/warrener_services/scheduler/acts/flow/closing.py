@@ -35,8 +35,7 @@ def close(tick: Tick) -> None:
         for run in ending:
             _begin_closing(tick, run)
         for child in ended:
-            with tick.cpu.step(child):
-                end_parent(tick, child)
+            end_parent(tick, child)
 
 
 def halt_soon(tick: Tick, run: RunRow, reason: str, *, everything: bool) -> None:

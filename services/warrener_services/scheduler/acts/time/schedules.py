@@ -25,12 +25,17 @@ def fire_due(tick: Tick, by: datetime) -> datetime | None:
     stirs = tick.tx.schedules.stirs(tick.book.epochs, _AT_ONCE)
     coming = tick.tx.schedules.due(tick.book.epochs, by, _AT_ONCE)
     due = [name for name, due_at in coming.items() if due_at <= tick.now]
+    is_page_full = _AT_ONCE in (len(stirs), len(due))
+    for exclusion in tick.cpu.exclusions("schedules") if is_page_full else ():
+        if exclusion.owners:  # the schedules of other owners go first, even if they are queued behind this page
+            stirs = {**tick.tx.schedules.stirs(tick.book.epochs, _AT_ONCE, exclusion.owners), **stirs}
+            due = [*tick.tx.schedules.due(tick.book.epochs, tick.now, _AT_ONCE, exclusion.owners), *due]
     # In turns, so that neither sort starves the other.
     names = [*dict.fromkeys(filter(None, chain(*zip_longest(due, stirs.values()))))]
     rows = tick.tx.schedules.load(names) if names else {}
     left = _visit_all(tick, [rows[name] for name in names if name in rows]) if rows else set()
     tick.changes.heeded += [stir for stir, name in stirs.items() if name not in left]
-    if left or _AT_ONCE in (len(stirs), len(due)):
+    if left or is_page_full:
         return tick.now if tick.changes.schedules or tick.cpu.retry_at is None else tick.cpu.retry_at
     return min(filter(None, {**coming, **{name: row.due_at for name, row in rows.items()}}.values()), default=None)
 
