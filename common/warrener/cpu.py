@@ -20,6 +20,9 @@ CpuClock = Callable[[], float]
 MAX_STEP_S = 1.0
 """The CPU time after which a step that other users wait for is interrupted."""
 
+LONG_S = 0.35
+"""The CPU time at once after which an owner's work is paused for the same time, so that other users can catch up."""
+
 _POLLS_PER_READING = 8
 """Reading the clock is a system call, which costs as much as a simple template."""
 _OLDEST_GENERATION = 2

@@ -9,7 +9,7 @@ from random import Random
 
 import structlog
 
-from warrener.cpu import CpuClock, stopped_cpu_clock
+from warrener.cpu import LONG_S, CpuClock, stopped_cpu_clock
 from warrener.dispatch.circuits import close_circuit, count_fault
 from warrener.dispatch.conditions.findings import Lookout, WaitFinding, WantedLook
 from warrener.dispatch.conditions.sensors import LOOK
@@ -32,6 +32,7 @@ log = structlog.get_logger(__name__)
 _AT_ONCE = {"memos": 500, "waits": 300, "consumers": 1, "datasets": 100, "results": 200, "entries": 100}
 _ASIDE = _SEEN_FOR = timedelta(minutes=1)
 _BUSY_FOR, _MAX_EXCLUDED = timedelta(seconds=5), 200
+_RETRY_PAUSED_AFTER = timedelta(seconds=0.05)
 _GATHER = timedelta(seconds=0.5)
 _UPKEEP = {"datasets": tell_stale, "results": drop_old_results, "entries": drop_old_entries}
 
@@ -54,6 +55,8 @@ class Dispatcher:
         """The owners and runs whose waits have recently filled a turn, with the time until which others go first."""
         self._consumer_usage: dict[str, tuple[float, datetime]] = {}
         """The CPU seconds that each owner's consumers have recently used, and when that is forgotten."""
+        self._paused_owners: dict[str, datetime] = {}
+        """The owners whose waits or consumers have had a long turn, with the end of their pause."""
         self._may_overtake = False
         """Whether the next consumer may be chosen out of order. That happens in every second turn at most."""
         self._last_consumer: str | None = None
@@ -61,6 +64,8 @@ class Dispatcher:
     async def step(self) -> datetime | None:
         """Take one turn at each table with work; return when the next step is due. Raises StoreUnavailable."""
         agenda, now = await self._store.read(lambda tx: tx.dispatch.agenda()), self._now()
+        # A time that is further ahead means that the clock was set back.
+        self._aside = {table: until for table, until in self._aside.items() if until <= now + _ASIDE}
         agenda = {table: max(due_at, self._aside.get(table, due_at)) for table, due_at in agenda.items()}
         for table in (table for table, due_at in agenda.items() if due_at <= now):
             try:
@@ -120,26 +125,51 @@ class Dispatcher:
         now, consumers = journal.now, journal.rows.consumers
         usage = self._consumer_usage = {owner: one for owner, one in self._consumer_usage.items() if now < one[1]}
         busy = [owner for owner, (used_s, _) in usage.items() if used_s >= SHARE_S]
-        self._last_consumer = None
-        quiet = consumers.due(now, 1, ("owner", busy[-_MAX_EXCLUDED:])) if busy and self._may_overtake else []
+        self._last_consumer, paused = None, self._paused(now)
+        quiet = (
+            consumers.due(now, 1, ("owner", [*busy[-_MAX_EXCLUDED:], *paused])) if busy and self._may_overtake else []
+        )
         self._may_overtake = not quiet
-        for row in quiet or consumers.due(now, 1):
+        due = quiet or consumers.due(now, 1, ("owner", paused) if paused else None)
+        if paused and not due:
+            self._aside["consumers"] = now + _RETRY_PAUSED_AFTER
+        for row in due:
             self._last_consumer, started_s = row.name, self._cpu_clock()
             Consumption(journal, row, self._making).go_on()
-            used_s, until = usage.get(row.owner, (0.0, now + _BUSY_FOR))
-            usage[row.owner] = used_s + self._cpu_clock() - started_s, until
+            used_s = self._cpu_clock() - started_s
+            before_s, until = usage.get(row.owner, (0.0, now + _BUSY_FOR))
+            usage[row.owner] = before_s + used_s, until
+            self._pause_if_long(row.owner, now, used_s)
 
     def _look_at_waits(self, journal: Journal, limit: int) -> None:
         """Check the waits that are due. Those of owners and runs that have recently filled a turn come last."""
         busy = self._busy_waits = {key: until for key, until in self._busy_waits.items() if journal.now < until}
-        due = journal.rows.waits.due(journal.now, limit)
-        if busy and limit > 1:  # with a limit of 1, `_narrow` is looking for the first row
+        may_reorder = limit > 1  # with a limit of 1, `_narrow` is looking for the first row
+        paused = self._paused(journal.now) if may_reorder else []
+        due = journal.rows.waits.due(journal.now, limit, ("owner", paused) if paused else None)
+        if busy and may_reorder:
             for column in ("owner", "root"):
                 excluded = [value for its, value in busy if its == column][-_MAX_EXCLUDED:]
                 due += journal.rows.waits.due(journal.now, limit, (column, excluded))
-            due = [*{wait.name: wait for wait in due}.values()]
-        for key in look_at_waits(journal, due, self.lookout, last=busy):
-            busy[key] = journal.now + _BUSY_FOR
+            due = [*{wait.name: wait for wait in due if wait.owner not in paused}.values()]
+        if paused and not due:
+            self._aside["waits"] = journal.now + _RETRY_PAUSED_AFTER
+        started_s = self._cpu_clock()
+        for column, value in look_at_waits(journal, due, self.lookout, last=busy):
+            busy[column, value] = journal.now + _BUSY_FOR
+            if column == "owner":
+                self._pause_if_long(value, journal.now, self._cpu_clock() - started_s)
+
+    def _paused(self, now: datetime) -> list[str]:
+        self._paused_owners = {
+            owner: until for owner, until in self._paused_owners.items() if now < until <= now + _ASIDE
+        }
+        return [*self._paused_owners]
+
+    def _pause_if_long(self, owner: str, started_at: datetime, used_s: float) -> None:
+        """Pause an owner after a long turn. Other runs need several turns, and so wait for one long turn at most."""
+        if used_s >= LONG_S:
+            self._paused_owners[owner] = started_at + timedelta(seconds=2 * used_s)
 
     async def _narrow(self, table: str, error: Exception) -> None:
         """Take fewer rows after a turn that has raised, until one is to blame."""

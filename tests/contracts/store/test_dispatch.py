@@ -15,6 +15,8 @@ from warrener.dispatch.journal import Journal, turn_at
 from warrener.rules.ordering import NEVER
 from warrener.store import Changes, Store, Transaction
 from warrener.store.dispatch import ANY, LOAN, InterestRow, LoanRow, Memo, RunOfTime, WaitRow, Wakeup
+from warrener.store.intents import Wish
+from warrener.store.runs import Exclusion
 from warrener.stores.queries import past
 
 
@@ -69,6 +71,20 @@ async def test_memos_keep_their_order_and_wakeups_their_shards(store: Store) -> 
     await store.apply(lambda tx: (None, Changes(woken=[one.id for one in tx.dispatch.wakeups_of([1], 9)])))
     (first, are_all), left = await store.read(lambda tx: (tx.dispatch.first_memos(9), tx.dispatch.wakeups.find(9)))
     assert ([one.subject for one in first], are_all, [one.shard for one in left]) == (["0", "1"], False, [2])
+
+
+async def test_wakeups_and_intents_can_leave_out_owners_and_workflows(store: Store) -> None:
+    run = run_row("a")
+    await store.apply(lambda _: (None, Changes(new_runs=[run])))
+    wakeup = Wakeup(0, run.shard, run.id, 0, "t", "met", "", "[]")
+    await store.transact(lambda tx: tx.write(Changes(wakeups=[wakeup], wanted=[Wish(run.id, "cancel", NOW)])))
+    filters = [Exclusion(owners=[run.owner]), Exclusion(workflows=[run.workflow]), Exclusion(owners=["another"])]
+    assert await store.read(lambda tx: [len(tx.dispatch.wakeups_of([run.shard], 9, one)) for one in filters]) == [
+        0,
+        0,
+        1,
+    ]
+    assert await store.read(lambda tx: [len(tx.intents.pending([run.shard], 9, one)) for one in filters]) == [0, 0, 1]
 
 
 async def test_a_run_has_its_logical_time_or_else_that_of_its_acceptance(store: Store) -> None:

@@ -36,6 +36,9 @@ async def test_a_scheduler_overwrites_nothing_that_a_person_changed_meanwhile(st
     assert (now.deployed.version, now.paused_at, now.is_troubled) == (2, NOW, True)
     assert [*(await store.read(lambda tx: tx.schedules.stirs([1], 9))).values()] == [NAME]
     assert await store.read(lambda tx: [tx.schedules.due([n], NOW, 9) for n in (1, 2)]) == [{NAME: NOW}, {}]
+    owners = [FIRST.owner, "another"]
+    assert await store.read(lambda tx: [len(tx.schedules.due([1], NOW, 9, [one])) for one in owners]) == [0, 1]
+    assert await store.read(lambda tx: [len(tx.schedules.stirs([1], 9, [one])) for one in owners]) == [0, 1]
     with pytest.raises(StoreRefused):
         await store.transact(lambda tx: tx.schedules.deploy(FIRST, 1))
 

@@ -303,6 +303,7 @@ def test_many_sources_of_one_owner_do_not_delay_another_owner(harness: Harness) 
     harness.put_up("zz", {"s": SWITCH})
     harness.client.apply_sources({"sources": {"zz": {"map": {"run": "zz", "params": {}}}}})
     harness.do(lambda tx: tx.dispatch.consumers.put(tx.dispatch.consumers.find(20)[-1]._replace(owner="other")))
+    harness.settle()
     for name in [*(f"s{n}" for n in range(15)), "zz"]:
         harness.now += timedelta(milliseconds=1)
         harness.client.ingest(name, ["{}"])
@@ -312,6 +313,22 @@ def test_many_sources_of_one_owner_do_not_delay_another_owner(harness: Harness) 
     assert len(harness.runs_of("zz")) == 1
     harness.settle()
     assert harness.cpu_s == pytest.approx(15 * 0.2)
+
+
+@pytest.mark.parametrize("work", ["events", "waits"])
+def test_long_dispatcher_turns_delay_another_owner_only_once(harness: Harness, work: str) -> None:
+    if work == "events":
+        _events(harness)
+    else:
+        harness.begin({f"t{n}": call(awaits=[{"event": "e", "match": "'x' | upper == 'y'"}]) for n in range(20)})
+        harness.client.signal("e", {})
+    harness.cost_s = 0.9
+    harness.round()
+    assert harness.cpu_until_end(_cached_run_of_another_owner(harness)) < 1
+    before_s = harness.cpu_s
+    harness.now += timedelta(seconds=1)
+    harness.round()
+    assert harness.cpu_s > before_s
 
 
 @pytest.mark.parametrize("names", [1, 12])

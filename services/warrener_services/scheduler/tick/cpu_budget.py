@@ -22,7 +22,7 @@ from contextlib import contextmanager
 from datetime import datetime, timedelta
 from typing import NamedTuple, Protocol
 
-from warrener.cpu import MAX_STEP_S, CpuClock, CpuLimit
+from warrener.cpu import LONG_S, MAX_STEP_S, CpuClock, CpuLimit
 from warrener.rules.alerts import Alert, AlertKind
 from warrener.store import Changes
 from warrener.store.runs import Exclusion
@@ -30,8 +30,6 @@ from warrener_services.scheduler.book.cpu_usage import CpuUsage
 
 SHARE_S = 0.05
 """The CPU time of one tier in one phase of a tick. A step that has started may exceed it."""
-LONG_S = 0.35
-"""The CPU time in one tick after which an owner is paused."""
 _BUSY_S = SHARE_S / 2
 """The CPU time in one tick after which an owner or a workflow counts as busy."""
 _BUSY_FOR = timedelta(seconds=5)
