@@ -61,12 +61,14 @@ def modules() -> Iterator[ModuleType]:
 def uses_in(module: ModuleType) -> Iterator[Use]:
     assert module.__file__
     tree = ast.parse(Path(module.__file__).read_text(encoding="utf-8"))
-    called = {(ast.unparse(node.value), node.attr) for node in ast.walk(tree) if isinstance(node, ast.Attribute)}
+    nodes = list(ast.walk(tree))
+    searches = [node for node in nodes if isinstance(node, ast.Attribute) and node.attr in SEARCHES]
+    called = {(ast.unparse(node.value), node.attr) for node in searches}
     for name, value in vars(module).items():
         for pattern in patterns_in(value):
             own = [way for way in SEARCHES if (name, way) in called] if isinstance(value, re.Pattern) else ["search"]
             yield from (Use(f"{module.__name__}.{name}", pattern, way) for way in own or ["fullmatch"])
-    for node in ast.walk(tree):
+    for node in nodes:
         if isinstance(node, ast.Call):
             yield from uses_by(node, module)
 
@@ -82,7 +84,7 @@ def patterns_in(value: object) -> Iterator[re.Pattern[str]]:
 def uses_by(call: ast.Call, module: ModuleType) -> Iterator[Use]:
     """Yield what a call spells out: `re.sub("…", …)`, `Field(pattern="…")`."""
     place = f"{module.__name__}:{call.lineno}"
-    function = ast.unparse(call.func)
+    function = ast.unparse(call.func) if getattr(call.func, "attr", "") in (*SEARCHES, "fullmatch") else ""
     if function in OF_RE and isinstance(call.args[0], ast.Constant):
         yield Use(place, re.compile(str(call.args[0].value)), function.removeprefix("re."))
     for keyword in call.keywords:
