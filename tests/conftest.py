@@ -9,16 +9,20 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Iterator
+from contextlib import nullcontext
+from functools import cache
 from pathlib import Path
 
 import pytest
 import structlog
+import typer.testing
 from hypothesis import settings
 
+import sampling
 from batch_systems import shared_slurm
 from external_servers import POSTGRESQL_URL, RABBITMQ_URL, temporary_database, temporary_vhost
+from recorded_migrations import replay_migrations
 from rig import Hand, Rig
-from sampling import SEED
 from ssh_servers import shared_sshd
 from trials.servers.postgresql import PostgreSQLServer
 from trials.servers.rabbitmq import RABBITMQ_4, RabbitMQNode
@@ -38,9 +42,8 @@ structlog.configure(
         structlog.dev.ConsoleRenderer(exception_formatter=structlog.dev.plain_traceback),
     ]
 )
-# Speed is measured by benchmarks: a busy machine fails no property.
-settings.register_profile("warrener", deadline=None, database=None)
-settings.load_profile("warrener")
+# CliRunner would build all commands from their type hints again for every invocation, which takes 0.2 s.
+typer.testing._get_command = cache(typer.testing._get_command)
 
 _COMPUTES = Path(__file__).with_name("unit")
 os.environ.pop("COLUMNS", None)  # of pytest-xdist; the lines of commands would be cut
@@ -50,7 +53,15 @@ os.environ.setdefault("WARRENER_HONOUR_LOAD", "false")  # the machine of the tes
 def pytest_cmdline_main(config: pytest.Config) -> None:
     """Let Hypothesis use the suite's seed, so that a run of the tests can be repeated."""
     if config.option.hypothesis_seed is None:
-        config.option.hypothesis_seed = SEED
+        config.option.hypothesis_seed = sampling.SEED
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Set the number of random cases for the selected tier."""
+    sampling.is_lower_tier = config.getoption("tier") != "all"
+    # No deadline: benchmarks measure speed, and a busy machine must not fail a property.
+    settings.register_profile("warrener", deadline=None, database=None, max_examples=sampling.case_count(100))
+    settings.load_profile("warrener")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -68,6 +79,13 @@ def pytest_collection_finish() -> None:
     """Spare each collection of garbage its look through all modules and thousands of tests."""
     gc.freeze()
     gc.set_threshold(20_000, 20, 20)  # With the default, the collector runs after every 700 allocations.
+
+
+@pytest.fixture(autouse=True)
+def _fast_migrations(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Create the tables of empty databases from recorded SQL, unless the test is marked `alembic`."""
+    with nullcontext() if request.node.get_closest_marker("alembic") else replay_migrations():
+        yield
 
 
 @pytest.fixture(scope="session")

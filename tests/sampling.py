@@ -1,10 +1,12 @@
 """The seed of the test suite, and samples of parameter lists that would take too long in full.
 
 The seed is fixed unless `TEST_SEED` is set. `TEST_ALL=1` (as in `scripts/trials tests`) turns sampling off.
+The fast and standard tiers try fewer random cases than a run without `--tier`: see `case_count`.
 """
 
 from __future__ import annotations
 
+import math
 import os
 from collections.abc import Collection
 from random import Random
@@ -14,6 +16,13 @@ T = TypeVar("T")
 
 ALL = bool(os.environ.get("TEST_ALL"))
 SEED = int(os.environ.get("TEST_SEED") or 0)
+is_lower_tier = False
+"""Whether pytest runs the fast or the standard tier. `conftest.py` sets this before the tests are collected."""
+
+
+def case_count(full: int) -> int:
+    """Return how many random cases an expensive property test tries: `full`, or a third of it in the lower tiers."""
+    return math.ceil(full / 3) if is_lower_tier and not ALL else full
 
 
 def some(values: Collection[T], number: int) -> list[T]:

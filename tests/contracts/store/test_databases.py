@@ -22,6 +22,8 @@ from warrener.stores import migrations, open_store
 from warrener.stores.postgresql import _APPLY_ANSWER_S, PostgreSQL
 from warrener.stores.tables import deployment, metadata, shards
 
+pytestmark = pytest.mark.alembic
+
 
 @pytest.mark.postgresql
 @pytest.mark.parametrize("used", ["shards", "runs"])

@@ -12,7 +12,7 @@ import pytest
 
 import courses
 from rig import Hand, Rig, in_parts
-from sampling import some
+from sampling import case_count, some
 from warrener.errors import Cause
 from warrener.ids import AttemptRef, RunId
 from warrener.kinds import Kind
@@ -121,7 +121,7 @@ class Course:
         raise AssertionError(f"it does not end after {self.done}: {self._rig.states(run)}")
 
 
-@pytest.mark.parametrize("seed", some(_SEEDS, 60))
+@pytest.mark.parametrize("seed", some(_SEEDS, case_count(60)))
 def test_every_run_ends_and_succeeds_once_nothing_fails(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     chance = Random(seed)
     rig, caller = Rig(seed=seed + 1), Hand("caller", slots=50)

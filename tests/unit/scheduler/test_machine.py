@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from rig import Hand, Rig, call, job
+from sampling import case_count
 from warrener.broker import Delivery
 from warrener.errors import Cause
 from warrener.ids import AttemptRef, RunId, TaskRef
@@ -246,7 +247,7 @@ class SchedulerMachine(RuleBasedStateMachine):
 
 TestScheduler = pytest.mark.timeout(600)(SchedulerMachine.TestCase)
 TestScheduler.settings = settings(
-    max_examples=50,
+    max_examples=case_count(50),
     stateful_step_count=30,
     deadline=None,
     suppress_health_check=list(HealthCheck),

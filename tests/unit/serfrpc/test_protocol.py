@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from sampling import case_count
 from warrener.serfrpc import (
     Coordinate,
     KeyReport,
@@ -90,7 +91,7 @@ def test_an_answer_is_read_byte_by_byte():
     assert read_members(parts[1])[0].address == "10.0.0.7:7946"
 
 
-@settings(max_examples=300)
+@settings(max_examples=case_count(300))
 @given(chunks=st.lists(st.binary(max_size=200), max_size=5))
 def test_any_bytes_are_read_or_refused_and_never_raise_anything_else(chunks):
     decoder = Decoder()
@@ -103,7 +104,7 @@ def test_any_bytes_are_read_or_refused_and_never_raise_anything_else(chunks):
     assert all(isinstance(part, Header | AnswerBody) for part in parts)
 
 
-@settings(max_examples=300)
+@settings(max_examples=case_count(300))
 @given(body=bodies, event=st.sampled_from([b"member-join", b"user", b"query", None]), members=values)
 def test_any_body_is_read_or_refused(body, event, members):
     strange = AnswerBody({**body.fields, b"Event": event, b"Members": members})

@@ -13,7 +13,7 @@ import pytest
 
 from databases import NOW, RUN, task_row
 from rig import at_once, memory_store
-from sampling import some
+from sampling import case_count, some
 from warrener.errors import Fenced
 from warrener.ids import RunId
 from warrener.lanes import Lane, limits_in
@@ -145,7 +145,9 @@ class Deployment:
             limits.wants.clear()
 
 
-@pytest.mark.parametrize("seed", sorted({411, 691, 9980, *some(range(int(os.environ.get("TEST_LIMITS", "1000"))), 25)}))
+@pytest.mark.parametrize(
+    "seed", sorted({411, 691, 9980, *some(range(int(os.environ.get("TEST_LIMITS", "1000"))), case_count(25))})
+)
 def test_schedulers_never_exceed_a_limit_together(seed: int) -> None:
     with memory_store(SHARDS) as store:
         at_once(store.transact(lambda tx: tx.limits.set(LimitRow("tape", MOST, "anna", "", NOW))))

@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from rig import Rig
+from sampling import case_count
 from tokens import Walk, ran, run_imported, succeeded
 from warrener.files.folder import Folder
 from warrener.workflows.imports.oozie.importing import import_oozie
@@ -83,7 +84,7 @@ def workflows(draw: st.DrawFn) -> tuple[str, frozenset[str]]:
     return xml, frozenset(draw(st.sets(st.sampled_from(writer.actions), max_size=4))) if writer.actions else frozenset()
 
 
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=case_count(40), deadline=None)
 @given(workflows())
 def test_any_run_ends_as_in_oozie(tmp_path_factory: pytest.TempPathFactory, case: tuple[str, frozenset[str]]) -> None:
     xml, failing = case

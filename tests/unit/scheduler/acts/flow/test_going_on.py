@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from rig import Hand, Rig, begin, call, finish, in_parts
-from sampling import some
+from sampling import case_count, some
 from warrener.ids import RunId, TaskRef
 from warrener.messages.submissions import CancelRuns
 from warrener.runs import FINAL, RunState
@@ -93,7 +93,7 @@ WISHES: list[tuple[What, dict[str, Any]]] = [
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize("seed", some(range(400), 40))
+@pytest.mark.parametrize("seed", some(range(400), case_count(40)))
 def test_a_run_goes_on_in_parts_as_it_would_at_once(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     chance = Random(seed)
     what, detail = chance.choice(WISHES)

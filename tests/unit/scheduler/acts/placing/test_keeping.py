@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from sampling import some
+from sampling import case_count, some
 from warrener.ids import RunId
 from warrener.rules.limits import StartRate
 from warrener.store.limits import Hold
@@ -171,7 +171,7 @@ class Trouble:
         return not self.yard.running and all(self.yard.rig.do(lambda tx: tx.runs.over(self.runs)).values())
 
 
-@pytest.mark.parametrize("seed", some(range(int(os.environ.get("TEST_LIMITS", "200"))), 20))
+@pytest.mark.parametrize("seed", some(range(int(os.environ.get("TEST_LIMITS", "200"))), case_count(20)))
 def test_no_limit_is_exceeded_or_leaked_whatever_strikes(seed: int) -> None:
     trouble = Trouble(seed)
     yard = trouble.yard

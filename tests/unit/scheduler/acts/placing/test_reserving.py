@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from sampling import some
+from sampling import case_count, some
 from warrener.ids import shard_of
 from yard import Yard, nap, naps
 
@@ -27,7 +27,7 @@ def busy(seed: int = 1, schedulers: int = 1, *, timeouts: bool = True) -> Yard:
     return yard
 
 
-@pytest.mark.parametrize("seed", some(range(100), 5))
+@pytest.mark.parametrize("seed", some(range(100), case_count(5)))
 def test_the_heaviest_task_starts_within_its_stated_bound(seed: int) -> None:
     yard = busy(seed)
     heavy = yard.submit({"heavy": nap(1, weight=4, priority=yard.rng.choice((0, 9)))})

@@ -10,7 +10,7 @@ import pytest
 
 from mill import Mill
 from rig import Hand, Rig, call, job, jobber
-from sampling import some
+from sampling import case_count, some
 from warrener.ids import RunId
 from warrener.messages.hints import Demand
 from warrener.rules.ordering import SIMULTANEOUS
@@ -59,7 +59,7 @@ def test_a_lifo_class_overtakes_for_max_pass_at_most() -> None:
     assert yard.of(wait_under_load(yard, nap(1), {}, 18))
 
 
-@pytest.mark.parametrize("seed", some(range(100), 6))
+@pytest.mark.parametrize("seed", some(range(100), case_count(6)))
 def test_no_task_is_overtaken_by_a_younger_task_of_another_run(seed: int) -> None:
     """The tasks have no timeouts, so none may fill the room that is reserved for a heavy one."""
     yard = Yard(seed=seed)

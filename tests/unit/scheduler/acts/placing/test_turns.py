@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from sampling import some
+from sampling import case_count, some
 from warrener.rules.alerts import AlertKind
 from warrener.states import State
 from warrener_services.gateway.gateway import Gateway
@@ -211,7 +211,7 @@ def test_a_task_keeps_its_age_when_its_priority_changes() -> None:
     assert (row.ready_at, row.priority, row.level, row.line) == (ready_at, 6, 2, "job?p6")
 
 
-@pytest.mark.parametrize("seed", some(range(100), 6))
+@pytest.mark.parametrize("seed", some(range(100), case_count(6)))
 def test_tasks_of_any_weight_leave_a_strict_reserve_free_and_all_start(seed: int) -> None:
     classes = {"urgent": {"reserve": {"job": 3, "strict": True}}}
     yard = Yard(1 + seed % 3, seed=seed, step_s=(1, 0.1)[seed % 5 == 4], classes=classes)

@@ -16,7 +16,7 @@ from sqlalchemy import text
 
 from office import Office
 from rig import at_once, call
-from sampling import some
+from sampling import case_count, some
 from warrener.errors import Conflict, Fenced, InvalidWorkflow
 from warrener.values.zones import stamp
 from warrener_services.cli.time.shown import outlook, show_schedules
@@ -266,7 +266,7 @@ def disturb(office: Office, rng: Random, engines: list[Engine]) -> None:
         office.deliver(office.hand.beat())
 
 
-@pytest.mark.parametrize("seed", some(range(int(os.environ.get("TEST_FIRES", "400"))), 40))
+@pytest.mark.parametrize("seed", some(range(int(os.environ.get("TEST_FIRES", "400"))), case_count(40)))
 def test_each_logical_time_has_one_fire_whatever_happens(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng, office, engines = Random(seed), Office(seed=seed), list[Engine]()
     for module, name in ((fires, "AT_ONCE"), (ledger, "_MOST_FIRES"), (schedules, "_AT_ONCE")):
