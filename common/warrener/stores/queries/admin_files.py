@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
-from sqlalchemy import Connection, Table, delete, func, insert, select
+from functools import cache
+
+from sqlalchemy import Connection, Executable, Table, delete, func, insert, select
 
 from warrener.store.admin_files import FileVersion
 
 _KEPT = 100
 """How many versions are kept."""
+
+
+@cache
+def _newest_version(table: Table) -> Executable:
+    """Build the query once, because schedulers poll with it."""
+    return select(func.coalesce(func.max(table.c.version), 0))
 
 
 class SqlAdminFile:
@@ -17,7 +25,7 @@ class SqlAdminFile:
         self._connection, self._table = connection, table
 
     def version(self) -> int:
-        newest: int = self._connection.execute(select(func.coalesce(func.max(self._table.c.version), 0))).scalar_one()
+        newest: int = self._connection.execute(_newest_version(self._table)).scalar_one()
         return newest
 
     def newest(self) -> FileVersion | None:

@@ -12,6 +12,9 @@ from warrener.store.restraints import Death, Drain
 from warrener.stores.tables import deaths, drains, penalties, tasks
 
 _DEATHS = ("run", "n", "attempt", "shard", "worker", "boot", "at")
+# Schedulers poll with these queries, so they are built once.
+_DRAINS = select(drains).order_by(drains.c.what, drains.c.name)
+_PENALTIES = select(penalties).order_by(penalties.c.host)
 
 
 class SqlRestraints:
@@ -21,7 +24,7 @@ class SqlRestraints:
         self._connection = connection
 
     def drains(self) -> Sequence[Drain]:
-        rows = self._connection.execute(select(drains).order_by(drains.c.what, drains.c.name))
+        rows = self._connection.execute(_DRAINS)
         return [Drain(**row) for row in rows.mappings()]
 
     def drain(self, drain: Drain) -> None:
@@ -33,7 +36,7 @@ class SqlRestraints:
         return bool(self._connection.execute(gone).rowcount)
 
     def penalties(self) -> Sequence[Penalty]:
-        rows = self._connection.execute(select(penalties).order_by(penalties.c.host))
+        rows = self._connection.execute(_PENALTIES)
         return [Penalty(row.host, row.strikes, row.quarantines, row.until, row.reason, row.at) for row in rows]
 
     def deaths(self, shards: Collection[int]) -> Sequence[Death]:
