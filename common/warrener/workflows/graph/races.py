@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import islice, product
+from itertools import combinations, islice, product
 from pathlib import PurePosixPath
 from typing import NamedTuple
 
@@ -21,7 +21,7 @@ from warrener.values.paths import normalize_path
 from warrener.values.problems import Problem
 from warrener.workflows.fields.task_fields import WrittenTask
 from warrener.workflows.graph.branches import Edges, Ways, exclude_one_another
-from warrener.workflows.sections import OPEN
+from warrener.workflows.sections import OPEN, has_scheme
 from warrener.workflows.templates.templates import compile_template
 
 _MOST_WORK = 200_000
@@ -41,6 +41,7 @@ def races(
 ) -> Iterator[Problem]:
     """Yield a problem for each output that another task, or another item of its task, uses at the same time."""
     yield from _conflicting_files(tasks, edges, ways or [{}] * len(tasks), groups)
+    yield from _conflicting_destinations(tasks, edges, ways, groups)
     files = list(dict.fromkeys(file for n, task in enumerate(tasks) for file in _files_of(n, task)))
     if ways is None or not any(file.is_output for file in files):
         return
@@ -68,6 +69,49 @@ def _files_of(n: int, task: WrittenTask) -> Iterator[_File]:
         for text in task.section.get(field, ()):
             if OPEN not in text or not compile_template(text).asks.names:
                 yield _File(n, normalize_path(text), field == "outputs")
+
+
+def _conflicting_destinations(
+    tasks: Sequence[WrittenTask], edges: Sequence[Edges], ways: Sequence[Ways] | None, groups: Mapping[str, int]
+) -> Iterator[Problem]:
+    """Yield a problem for each file that stage tasks, or the items of one, would fill from different sources."""
+    writers: defaultdict[str, defaultdict[str, list[int]]] = defaultdict(lambda: defaultdict(list))
+    for n, task in enumerate(tasks):
+        for source, to in _staged_files(task):
+            item = task.for_each.name if task.for_each else task.behind.item if task.behind else ""
+            varies = OPEN in source and item in compile_template(source).asks.names
+            if varies and _has_items_at_once(task) and not _take_turns(task, task, groups):
+                says = f"each item would write {to}: let the name tell them apart, as {{{{ {item} }}}} does"
+                yield Problem(task.path, says)
+            writers[to][source].append(n)
+    if ways is None:
+        return
+    before = _Before(edges)
+    rivals = (
+        (to, pair)
+        for to, by_source in writers.items()
+        for some, others in combinations(by_source.values(), 2)
+        for pair in product(some, others)
+    )
+    for to, (n, m) in islice(rivals, _MOST_WORK):
+        one, other = tasks[n], tasks[m]
+        is_sure = n != m and not exclude_one_another(ways[n], ways[m]) and one.policy.closes == other.policy.closes
+        if is_sure and not _take_turns(one, other, groups) and not before.orders(n, m):
+            says = f"'{one.name}' may stage another file to {to} at the same time: give each a name of its own"
+            yield Problem(other.path, says)
+
+
+def _staged_files(task: WrittenTask) -> Iterator[tuple[str, str]]:
+    """Yield the source and destination of each single file of a stage task whose destination is known for the run."""
+    items = task.section.get("items") if task.kind is Kind.STAGE and task.when is None and task.of is None else None
+    for item in items if isinstance(items, list) else ():
+        source, to = (item.get("from"), item.get("to")) if isinstance(item, dict) else (None, None)
+        if not isinstance(source, str) or not isinstance(to, str) or to.endswith("/"):
+            continue
+        # A template may stand for a directory, which several tasks can fill.
+        is_file = not to.endswith("}") and "*" not in source and not source.endswith("/")
+        if is_file and (OPEN not in to or not compile_template(to).asks.names):
+            yield source, to if has_scheme(to) else normalize_path(to)
 
 
 def _conflicting_files(

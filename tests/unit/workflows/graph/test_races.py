@@ -122,3 +122,28 @@ def test_conflicting_files_are_rejected_when_the_analysis_gives_up(monkeypatch: 
 def test_two_spellings_of_one_file_in_a_job_are_rejected() -> None:
     (says,) = problems({"a": {"job": {"argv": ["true"], "files": {"d/x": "1", "./d//x": "2"}}}})
     assert "are the same file" in says
+
+
+def stages(source: str, to: str, **fields: Any) -> dict[str, Any]:
+    return {"stage": [{"from": source, "to": to}], **fields}
+
+
+@pytest.mark.parametrize("tasks", [
+    {"a": stages("file:///a", "in/x"), "b": stages("file:///b", "./in//x")},
+    {"a": stages("a", "file:///out/x"), "b": stages("b", "file:///out/x")},
+    {"a": stages("file:///{{ item }}", "in/x", for_each=[1, 2])},
+    {"a": stages("{{ item }}.csv", "file:///{{ params.p }}/x", for_each=[1, 2])},
+])  # fmt: skip
+def test_staging_different_files_to_one_path_at_the_same_time_is_rejected(tasks: dict[str, Any]) -> None:
+    (says,) = problems(tasks)
+    assert "give each a name of its own" in says or "each item would write" in says
+
+
+@pytest.mark.parametrize("tasks", [
+    {"a": stages("file:///a", "x"), "b": stages("file:///a", "x")},
+    {"a": stages("file:///a", "x"), "b": stages("file:///b", "x", needs=["a"])},
+    {"a": stages("file:///a/", "in/"), "b": stages("file:///b/", "in/")},
+    {"a": stages("file:///{{ item }}", "{{ item }}.csv", for_each=[1, 2])},
+])  # fmt: skip
+def test_staging_without_a_certain_conflict_is_accepted(tasks: dict[str, Any]) -> None:
+    assert problems(tasks) == []
