@@ -10,18 +10,24 @@ move after its restart. The directory stays until the attempt's report has been 
 
 Every attempt must find the inputs that the first attempt found. So a new attempt renames the directories of earlier
 attempts, which keeps their workers from moving anything more, and rolls their outputs back. Two things are not rolled
-back: the complete outputs of another iteration of `repeat`, and outputs that somebody has changed since.
+back: the complete outputs of an earlier iteration of `repeat`, and outputs that somebody has changed since.
 
 A worker cannot know whether another attempt will follow: its report may have come too late, or a user may rerun the
 task. If outputs overlap the job's own inputs, the directory therefore moves to `<site>/replaced/<run>/<n>` instead of
 being deleted. It stays there until the next attempt begins, or until the run's files are cleaned up.
 
+A loop that starts over must find the inputs of its first iteration. When the next iteration begins, each such output
+therefore gets an entry in `<site>/replaced/<run>/<n>.loop/`, which has the layout of an attempt's directory. It keeps
+the file that the loop first replaced, and the fingerprint of the latest version. Versions in between are not kept.
+
 `<site>/replaced/<run>/<n>.outputs` records which outputs of a task are in the run directory. When the task runs again,
 the files that it no longer produces are removed by that record. So are those of tasks that do not run again.
+Stage tasks keep the same record of the files that they bring in.
 """
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import re
@@ -41,6 +47,9 @@ from warrener.ids import AttemptRef, RunId
 _LOST = "lost-"
 _FOLDER = re.compile(rf"(?:{_LOST})?([0-9a-z]{{16}}-\d+)-(\d+)")
 _RECORD = ".outputs"
+_LOOP = ".loop"
+_KEPT = "kept"
+"""Marks an attempt whose replaced files have begun to move into the entries of its loop."""
 _MOST_BYTES = 64 * 1024 * 1024
 
 
@@ -54,6 +63,7 @@ class _Moving(NamedTuple):
     changes_inputs: bool
     attempt: int
     iteration: int
+    is_staged: bool = False
 
 
 class OwnFolder:
@@ -90,6 +100,8 @@ class OwnFolder:
             if retained.attempt >= self._ref.attempt:
                 raise superseded()
             self._roll_back(self._retained, f"{task}-{retained.attempt}", run, iteration)
+        if iteration == 1:
+            _undo_loop(self._retained.with_suffix(_LOOP), run, self._work, last_attempt=self._ref.attempt - 1)
         self.files.mkdir(mode=0o700, parents=True)
 
     def _roll_back(self, folder: Path, name: str, run: Path, iteration: int) -> None:
@@ -97,7 +109,11 @@ class OwnFolder:
         with suppress(FileNotFoundError):  # its worker has just removed it
             folder.rename(lost)
         if (moving := _moving(lost)) is not None:
-            _undo(lost, run, also_all=moving.iteration == iteration)
+            stays = moving.iteration < iteration or (lost / _KEPT).exists()
+            if not stays or _is_partial(lost, moving):
+                _undo(lost, run, also_all=True)
+            elif moving.changes_inputs:
+                _keep_iteration(lost, moving, self._retained.with_suffix(_LOOP))
         set_aside(self._work, lost.name)
 
     @property
@@ -130,6 +146,30 @@ class OwnFolder:
             raise superseded()
         self._replace_record(moving, run)
 
+    def record_staged(self, names: Sequence[str], run: Path, iteration: int = 1) -> None:
+        """Record the files that a stage task has brought in, and remove those that only an earlier execution brought.
+
+        Args:
+            names: The paths of the files, relative to the run directory.
+            run: The run directory.
+            iteration: The iteration of `repeat` that this attempt belongs to.
+        """
+        earlier = _moving(self._retained.parent, f"{self._ref.n}{_RECORD}")
+        if earlier is None and not names:
+            return
+        if earlier is not None and earlier.attempt > self._ref.attempt:
+            return  # this attempt was given up, and its successor has finished
+        self._work.mkdir(mode=0o700, parents=True, exist_ok=True)
+        directories = sorted({str(folder) for name in names for folder in Path(name).parents} - {"."})
+        fingerprints = [fingerprint(run, name) for name in names]
+        staged = _Moving(
+            names, directories, fingerprints, changes_inputs=False, attempt=self._ref.attempt, iteration=iteration,
+            is_staged=True,
+        )  # fmt: skip
+        self._replace_record(staged, run)
+        if earlier is not None:
+            empty_aside(self._work, lambda: None)
+
     def _replace_record(self, moving: _Moving, run: Path) -> None:
         """Record the new outputs, and remove the earlier ones, unless the task is a loop that builds on them."""
         folder, name = self._retained.parent, f"{self._ref.n}{_RECORD}"
@@ -139,7 +179,10 @@ class OwnFolder:
             )
             moving = moving._replace(names=[*both], fingerprints=[*both.values()])
         elif earlier is not None:
-            _remove_outputs(earlier, run, self._work, keep={*moving.names})
+            keep = {*moving.names}
+            if earlier.is_staged and not keep.issuperset(earlier.names):
+                keep |= _recorded_names(folder, but={self._ref.n})
+            _remove_outputs(earlier, run, self._work, keep)
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         with entered(folder) as inside:
             replace_regular(inside, name, json.dumps(moving).encode())
@@ -203,14 +246,55 @@ def remove_stale_outputs(work: Path, run_id: RunId, run: Path, ranges: Sequence[
     """
     folder = work.with_name(REPLACED) / run_id
     numbers = [int(path.stem) for path in folder.glob(f"*{_RECORD}") if path.stem.isdecimal()]
+    stale: dict[int, _Moving] = {}
     for n in sorted(numbers, reverse=True):
         last_stale = max((attempt for first, last, attempt in ranges if first <= n <= last), default=0)
         record = _moving(folder, f"{n}{_RECORD}") if last_stale else None
         if record is not None and record.attempt <= last_stale:
-            _undo(folder / str(n), run, also_all=True)
-            _remove_outputs(record, run, work)
-            (folder / f"{n}{_RECORD}").unlink(missing_ok=True)
+            stale[n] = record
+    shared = _recorded_names(folder, but=stale) if any(record.is_staged for record in stale.values()) else set()
+    for n, record in stale.items():
+        _undo(folder / str(n), run, also_all=True)
+        _undo_loop(folder / f"{n}{_LOOP}", run, work, last_attempt=record.attempt)
+        _remove_outputs(record, run, work, keep=shared if record.is_staged else ())
+        (folder / f"{n}{_RECORD}").unlink(missing_ok=True)
     empty_aside(work, lambda: None)
+
+
+def _recorded_names(folder: Path, but: Container[int]) -> set[str]:
+    """Return the paths that the other tasks of a run have recorded.
+
+    Staging leaves a file in place if it has the right content, so a fingerprint does not show that two tasks need it.
+    """
+    others = (path for path in folder.glob(f"*{_RECORD}") if path.stem.isdecimal() and int(path.stem) not in but)
+    return {name for path in others if (record := _moving(folder, path.name)) for name in record.names}
+
+
+def _keep_iteration(folder: Path, moving: _Moving, loop: Path) -> None:
+    """Add the outputs of a finished iteration to the entries of its loop. This can be repeated after a crash."""
+    (folder / _KEPT).mkdir(exist_ok=True)
+    for number, name in enumerate(moving.names):
+        entry = loop / hashlib.sha256(os.fsencode(name)).hexdigest()
+        if (first := _moving(entry)) is None:
+            (entry / "before").mkdir(mode=0o700, parents=True, exist_ok=True)
+            with suppress(FileNotFoundError):
+                (folder / "before" / str(number)).rename(entry / "before" / "0")
+            made = [above for above in map(str, reversed(Path(name).parents)) if above in moving.made]
+            first = moving._replace(names=[name], made=made)
+        latest = first._replace(fingerprints=[moving.fingerprints[number]], attempt=moving.attempt)
+        with entered(entry) as inside:
+            replace_regular(inside, "outputs", json.dumps(latest).encode())
+
+
+def _undo_loop(loop: Path, run: Path, work: Path, *, last_attempt: int) -> None:
+    """Restore the files that the finished iterations of a loop have replaced, unless a later attempt has added one."""
+    entries = {entry: moving for entry in loop.glob("*") if (moving := _moving(entry)) is not None}
+    if any(moving.attempt > last_attempt for moving in entries.values()):
+        return
+    for entry in sorted(entries, key=lambda entry: -entries[entry].iteration):
+        _undo(entry, run, also_all=True)
+    with suppress(FileNotFoundError):
+        loop.rename(work / f"{ASIDE}{secrets.token_hex(8)}")
 
 
 def _remove_outputs(record: _Moving, run: Path, work: Path, keep: Container[str] = ()) -> None:

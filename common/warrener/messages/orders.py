@@ -74,7 +74,7 @@ class Order(AttemptPart):
     first_attempt: int = Field(default=1, ge=1, le=2**31 - 1)
     """The first attempt that did the same work as this one. Attempts with the same value share their checkpoint."""
     iteration: int = Field(default=1, ge=1, le=LARGEST)
-    """The iteration of a job with `repeat`. A job builds on the outputs of earlier iterations, not earlier attempts."""
+    """The iteration of a job or stage task with `repeat`. It builds on earlier iterations, not on earlier attempts."""
     stale_outputs: list[tuple[Count, Count, Count]] = Field(default=[], max_length=MAX_STALE_RANGES)
     """Tasks of the run whose output files are removed before this one starts: the numbers of the first and the last
     task of a range, and their last stale attempt."""

@@ -12,6 +12,7 @@ from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
 from warrener.errors import Cause, TaskFailed
+from warrener.files.own_folder import OwnFolder
 from warrener.kinds import MAX_OUTPUT_BYTES, Kind
 from warrener.messages.looks import LookAt, Sighting
 from warrener.performer import Assignment
@@ -66,6 +67,8 @@ class StagePerformer:
         _check_distinct(items, destinations)
         arrived = await self._bring_all(items, run, assignment)
         _check_nothing_overwritten(items, destinations, arrived)
+        order, own = assignment.order, OwnFolder(assignment.site.work, assignment.order.ref)
+        await asyncio.to_thread(lambda: own.record_staged(_incoming_paths(items, arrived), folder, order.iteration))
         return _output(
             [_described(item, file) for item, files in zip(items, arrived, strict=True) for file in files], folder
         )
@@ -187,6 +190,16 @@ def _check_nothing_overwritten(
             path = f"{destination}/{file.path}" if item.is_folder else destination
             if checksums.setdefault(path, file.sha256) != file.sha256:
                 raise _collision(joined(item.to, file.path) if item.is_folder else item.to)
+
+
+def _incoming_paths(items: Sequence[StageItem], arrived: Sequence[Sequence[Transferred]]) -> list[str]:
+    paths = (
+        normalize_path(f"{item.to}{file.path}" if item.is_folder else item.to)
+        for item, files in zip(items, arrived, strict=True)
+        if item.incoming
+        for file in files
+    )
+    return [*dict.fromkeys(paths)]
 
 
 def _collision(place: str) -> TaskFailed:

@@ -228,3 +228,48 @@ def test_removing_stale_outputs_restores_inputs_that_were_changed_in_place(place
     replaces_inputs(place)
     remove_stale_outputs(place.work, RUN, place.run, [(3, 3, 1)])
     assert place.files == OLD
+
+
+def iterate(place: Place, attempt: int, iteration: int) -> None:
+    """Run an iteration that changes `table` in place and adds a file of its own."""
+    own, name = place.own(attempt), f"parts/{iteration}"
+    own.begin(place.run, iteration)
+    write(own.files, {"table": f"iteration {iteration}", name: "new"})
+    own.move_outputs(["table", name], place.run, inputs=["table"], iteration=iteration)
+    own.remove()
+
+
+def loops(place: Place) -> None:
+    replaces_inputs(place)
+    iterate(place, 2, 2)
+    iterate(place, 3, 3)
+
+
+@pytest.mark.parametrize("last_iteration_fails", [False, True])
+def test_loop_that_starts_over_finds_the_inputs_of_its_first_iteration(
+    place: Place, last_iteration_fails: bool
+) -> None:
+    loops(place)
+    if last_iteration_fails:
+        place.own(4).begin(place.run, 4)
+        place.own(4).remove()
+    place.own(5).begin(place.run)
+    assert place.files == OLD
+
+
+def test_another_attempt_of_an_iteration_finds_the_outputs_of_the_previous_iteration(place: Place) -> None:
+    loops(place)
+    place.own(4).begin(place.run, 3)
+    assert place.files == NEW | {"table": "iteration 2", "parts": None, "parts/2": "new"}
+
+
+def test_loop_can_start_over_wherever_an_iteration_was_killed(tmp_path: Path) -> None:
+    for place in killed_at_each_step(tmp_path, lambda place: place.own(2).begin(place.run, 2), before=replaces_inputs):
+        place.own(3).begin(place.run)
+        assert place.files == OLD
+
+
+def test_removing_the_stale_outputs_of_a_loop_restores_its_first_inputs(place: Place) -> None:
+    loops(place)
+    remove_stale_outputs(place.work, RUN, place.run, [(3, 3, 3)])
+    assert place.files == OLD
