@@ -54,6 +54,10 @@ class Move(StrEnum):
     REOPEN = "reopen"  # a person retries the run
 
 
+TAKEN_OUT = "the new workflow does not have it"
+"""The message of a task that was skipped because a revision removed it from its run."""
+
+
 class SkipReason(StrEnum):
     """The reasons why a task was skipped."""
 

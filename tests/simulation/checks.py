@@ -233,7 +233,7 @@ class Checks:
             is_heard = own[n].cleans or need.parent is not None
             is_heard |= own[n].closes and (run, upstream) in self._damage.tasks  # a cancel spares no damaged task
             over = need.state in FINAL and (need.state is not State.CANCELLED or is_heard)
-            has_begun = need.attempt > 0 or upstream in maps
+            has_begun = need.attempt > 0 or upstream in maps or need.state is State.SUCCEEDED
             # A map that had items is cleaned up, even if a failure upstream ends it.
             state = State.FAILED if condition == "began" and maps.get(upstream) else need.state
             edges[n].append(joining.edge(condition, state, need.case, has_begun=has_begun) if over else None)

@@ -87,6 +87,11 @@ class TaskRow:
         return self.state in COUNTS_AS_FAILED or (self.cause == "awaits" and self.state is State.UPSTREAM_FAILED)
 
     @property
+    def has_worked(self) -> bool:
+        """Whether the task has had an attempt, or has succeeded without one, as in a run that continues another."""
+        return self.attempt > 0 or self.state is State.SUCCEEDED
+
+    @property
     def can_resume(self) -> bool:
         """Whether an earlier attempt did the same work, so that the next one may use its checkpoint or inner run."""
         return self.attempt >= (self.first_attempt or 1)

@@ -43,7 +43,14 @@ from warrener.workflows.fields.task_fields import WrittenTask, family_of
 from warrener.workflows.fields.unrendered import unrendered_templates
 from warrener.workflows.graph.aftermath import cached_with_cleanup, with_aftermath
 from warrener.workflows.graph.branches import Edges, ways_of, wrong_closing
-from warrener.workflows.graph.edges import AskedNames, asked_by, circle_among, edges_of, template_texts
+from warrener.workflows.graph.edges import (
+    AskedNames,
+    asked_by,
+    circle_among,
+    edges_of,
+    template_texts,
+    with_neutral_adder,
+)
 from warrener.workflows.graph.races import races
 from warrener.workflows.packed import section_body
 from warrener.workflows.planning import (
@@ -433,6 +440,7 @@ def _parse_tasks(
             problems.extend(races(workflow.tasks, edges, ways, workflow.groups))
     if problems:
         return ()
+    edges = [with_neutral_adder(task, own, numbers) for task, own in zip(workflow.tasks, edges, strict=True)]
     tasks, all_edges = with_aftermath(workflow.tasks, edges, problems)
     parsed = _by_section(tasks, lambda n: _parsed(n, tasks[n], asks[n], numbers, problems), problems)
     return tuple(_named(like, n, tasks[n].name, all_edges[n]) for n, like in enumerate(parsed))

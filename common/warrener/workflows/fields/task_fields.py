@@ -205,6 +205,8 @@ class WrittenTask:
     """Its limits whose names have templates; the others are in `lane`."""
     data: dict[str, Json] = field(default_factory=dict)
     """As `warrener.workflows.data.reading` has it."""
+    added_by: str | None = None
+    """The task whose output has added it."""
 
     @property
     def place(self) -> Path:

@@ -185,7 +185,7 @@ class TaskReader:
         named = None if task.cleanup is None else task.cleanup.of
         return WrittenTask(
             name, kind, lane, section, (), task.priority, task.weight, policy, when, each, named, task.repeat,
-            said=frozenset(task.model_fields_set & {"priority", "retry"}), data=data,
+            said=frozenset(task.model_fields_set & {"priority", "retry"}), data=data, added_by=task.added_by,
             open_limits=tuple(use for use in task.limits if OPEN in use.name),
         )  # fmt: skip
 

@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from warrener.kinds import Kind
+from warrener.rules.joins import OVER, Join
 from warrener.values.json_text import Json
 from warrener.values.problems import ENOUGH, Path, Problem, printable
 from warrener.workflows.data.reading import texts_of
@@ -182,6 +183,14 @@ def edges_of(
         )
         problems.append(Problem(task.place, says))
     return dict(sorted(found.items())) if len(found) > 1 else found
+
+
+def with_neutral_adder(task: WrittenTask, edges: Edges, numbers: Mapping[str, int]) -> Edges:
+    """Return the edges of a task, so that the task which added it does not satisfy a join over its other needs."""
+    adder = numbers.get(task.added_by or "")
+    if adder is None or adder not in edges or len(edges) == 1 or task.policy.join not in (Join.ANY, Join.NONE_FAILED):
+        return edges
+    return {**edges, adder: OVER}
 
 
 def circle_among(tasks: Sequence[WrittenTask], needs: Sequence[Collection[int]]) -> list[Problem]:

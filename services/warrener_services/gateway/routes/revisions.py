@@ -76,7 +76,7 @@ async def rescue(run: TheRun, gateway: TheGateway) -> dict[str, Json]:
         maps = tx.maps.progress(row.id)
         tasks = {one.name: one for one in tx.tasks.of_run(row.id, folded=True)}
         states = {name: one.state for name, one in tasks.items() if not is_said(one.policy, "outdated")}
-        began = {name for name, one in tasks.items() if one.attempt or one.n in maps}
+        began = {name for name, one in tasks.items() if one.has_worked or one.n in maps}
         kept = [tasks[name] for name in done_in(plan, states, began)]
         outputs = {one.name: outputs_of_items(tx, one) if one.n in maps else output_of(one) for one in kept}
         done: dict[str, Json] = {

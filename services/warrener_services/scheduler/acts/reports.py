@@ -142,7 +142,11 @@ def _succeed(  # noqa: PLR0917 - what the row of the task keeps
     """Let a task succeed, unless it is to begin again, or to add tasks that cannot be."""
     if begins_again(tick, row, output) or (row.templated and defers(tick, row, report.output)):
         return
-    if is_said(row.policy, "adds") and row.state is not State.CANCELLING and (says := add_tasks(tick, row, output)):
+    if is_said(row.policy, "adds") and row.state is State.CANCELLING:
+        # Its tasks are not added, so it must not count as done: a retry would leave them out.
+        tick.move(row, Move.CONFIRM_CANCEL, cause=Cause.CANCELLED)
+        return
+    if is_said(row.policy, "adds") and (says := add_tasks(tick, row, output)):
         fail(tick, row, Cause.ERROR, says)
         return
     code = 0 if row.kind == Kind.JOB else report.exit_code

@@ -1,8 +1,9 @@
 """Output files that an earlier execution left in a run's directory, and that no new execution will replace.
 
-A job that runs again removes its own earlier outputs. That does not cover the items of a replaced list, or a job that
-is skipped or fails this time. A later task that reads a whole directory would take their files for current results. So
-the run keeps a list of these tasks, and sends it with every job and staging task. The worker removes the files first.
+A job or stage task that runs again removes its own earlier files. That does not cover the items of a replaced list, or
+a task that is skipped or fails this time. A later task that reads a whole directory would take their files for current
+results. So the run keeps a list of these tasks, and sends it with every job and staging task. The worker removes the
+files first.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import NamedTuple
 
 from warrener.kinds import Kind
 from warrener.messages.orders import MAX_STALE_RANGES
-from warrener.states import SkipReason, State
+from warrener.states import TAKEN_OUT, SkipReason, State
 from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
 from warrener.values.json_text import compact
@@ -53,7 +54,8 @@ def mark_ended_task(tick: Tick, row: TaskRow) -> None:
             _write(run, [one._replace(after_map=None) if one.after_map == row.n else one for one in _read(run)])
     if row.first_attempt is None or not _has_outputs(row) or row.state in (State.SUCCEEDED, State.CANCELLED):
         return
-    if row.cause == SkipReason.ASKED or (row.state is State.FAILED and is_said(row.policy, "repeats")):
+    is_overridden = row.cause == SkipReason.ASKED and row.message != TAKEN_OUT
+    if is_overridden or (row.state is State.FAILED and is_said(row.policy, "repeats")):
         return  # an operator may rely on the files; a loop keeps those of its finished iterations
     if (run := tick.runs.get(row.run)) is not None:
         ranges, new = _read(run), _Range(row.n, row.n, row.first_attempt - 1)
@@ -69,6 +71,8 @@ def stale_ranges(tick: Tick, row: TaskRow) -> list[tuple[int, int, int]]:
 
 
 def _has_outputs(row: TaskRow) -> bool:
+    if row.kind == Kind.STAGE:
+        return '"items"' in row.section  # the reader of a map's list has none
     return row.kind == Kind.JOB and '"outputs"' in row.section
 
 

@@ -14,7 +14,7 @@ import json
 import math
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -56,6 +56,15 @@ MOST_PLANNING = 500_000_000
 """The same bound for the cost of planning, about half a second."""
 
 
+@dataclass(slots=True)
+class OutdatedAdditions:
+    """The tasks of a run that run again and had added others, which are about to be removed."""
+
+    adders: set[str] = field(default_factory=set)
+    held_back: list[tuple[TaskRow, str | None, TaskRow]] = field(default_factory=list)
+    """The ended needs that the added tasks were not told of, so that they do not start: (need, condition, task)."""
+
+
 class Tick:
     """One unit of work over the book and a transaction."""
 
@@ -78,8 +87,8 @@ class Tick:
         self.printed: dict[tuple[TaskRef, int, str, int], LogPiece] = {}
         self.companies: dict[BootId, set[TaskRef]] = {}  # lives that are over, with the attempts that they held
         self.adrift: set[RunId] = set()  # runs that lost an attempt because its worker fell silent
-        self.planning = 0  # the cost of planning, as `Work` counts it
-        self.deciding = 0  # the same for what was left open until now: templates, items, and runs within runs
+        # The cost of planning, as `Work` counts it, and that of deciding templates, items, and runs within runs.
+        self.planning = self.deciding = 0
         self._effort = Effort()
         self.penalties: dict[str, Penalty | None] = {}  # by host; None takes the penalty away
         self._new_maps: dict[TaskRef, MapRow] = {}
@@ -93,6 +102,8 @@ class Tick:
         """Runs whose tasks, or some of them, the store does not have yet."""
         self.edges: dict[RunId, Mapping[int, Sequence[tuple[str | None, TaskRow]]]] = {}
         """The successors of each task, with their conditions, in runs that this tick revises."""
+        self.outdated_additions: dict[RunId, OutdatedAdditions] = {}
+        """The runs in which this tick has reopened a task that had added others."""
         self.opened: list[TaskRow] = []
         """Maps whose items can begin, with successors that may follow these."""
         self.later: set[TaskRef] = set()  # maps whose next items have to wait for the next tick

@@ -19,6 +19,7 @@ from warrener_services.scheduler.tick.tick import Tick
 from .closing import close
 from .reopening import Unfit, course_of
 from .revising import refuse_large, revise
+from .successors import is_joining, take_in
 
 
 def add_tasks(tick: Tick, row: TaskRow, output: str) -> str:
@@ -40,7 +41,28 @@ def add_tasks(tick: Tick, row: TaskRow, output: str) -> str:
         revise(tick, run, course, {"digest": definition.digest})
     except (InvalidWorkflow, Unfit) as error:
         return f"its output adds no right tasks: {error}"
+    remove_outdated_tasks(tick, run)
     return ""
+
+
+def remove_outdated_tasks(tick: Tick, run: RunRow) -> None:
+    """Remove the added tasks of each task that this tick has reopened.
+
+    A fresh run would not have them until that task succeeds, and never if it fails or is skipped. They stay only if
+    the run cannot do without them, for example because a task that an operator has added needs one.
+    """
+    while (outdated := tick.outdated_additions.pop(run.id, None)) is not None:
+        definition = json.loads(tick.runs.definition(run.digest) or "{}")
+        for adder in sorted(outdated.adders):
+            definition = with_added(definition, adder, {"tasks": {}})
+        try:
+            smaller = Definition.parse(definition, converts=False)
+            tick.runs.define(smaller)
+            revise(tick, run, course_of(tick, run), {"digest": smaller.digest})
+        except (InvalidWorkflow, Unfit):
+            for need, condition, row in outdated.held_back:
+                if is_joining(row):
+                    take_in(tick, need, condition, row)
 
 
 def grown_by(tick: Tick, run: RunRow, row: TaskRow, output: Json) -> dict[str, str] | None:

@@ -30,7 +30,7 @@ from warrener_services.scheduler.acts.placing.keeping import reline
 from warrener_services.scheduler.book.book import Book
 from warrener_services.scheduler.tick.tick import Tick
 
-from .adding import grown_by
+from .adding import grown_by, remove_outdated_tasks
 from .cancelling import cancel_task
 from .children import halt_child, resume_child
 from .closing import close
@@ -172,6 +172,7 @@ def carry_out(tick: Tick, run: RunRow, intent: Intent) -> bool:
             return False
     except Unfit as error:
         problem = storable(str(error))  # it may repeat what somebody has sent
+    remove_outdated_tasks(tick, run)
     if intent.what == "rerun":
         tick.runs.set_rerun_pending(run, is_pending=False)
     if intent.what not in ("release", "reline", "lend", "admit"):

@@ -22,15 +22,17 @@ from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
 from warrener.workflows.definition import Definition
 from warrener.workflows.fields.policy import is_said, policy_of
+from warrener.workflows.mending.revision import added_in
 from warrener.workflows.submission import facts_of
 from warrener_services.scheduler.acts.dispatch.loans import lend_again
 from warrener_services.scheduler.acts.dispatch.products import promise
 from warrener_services.scheduler.acts.dispatch.waiting import forget_passed, forget_wait, is_unbegun
+from warrener_services.scheduler.acts.large_runs import LARGE_TASKS
 from warrener_services.scheduler.acts.placing.lost_sites import leave_if_lost
 from warrener_services.scheduler.acts.stale_outputs import mark_replaced_items
 from warrener_services.scheduler.book.soundness import fault_of
 from warrener_services.scheduler.tick.alerts import task_reopened
-from warrener_services.scheduler.tick.tick import Tick
+from warrener_services.scheduler.tick.tick import OutdatedAdditions, Tick
 
 from .maps import close_map, counts_as_failed, known_map, map_row, reopen_item, reopen_map
 from .outcomes import forget_outcome, recall_outcome
@@ -93,7 +95,7 @@ class Course:
 
         One that waits for its needs again does not count: its task was reopened together with it.
         """
-        worked = [row for row in self.rows.values() if row.attempt and takes_back(row) and not is_reader(row)]
+        worked = [row for row in self.rows.values() if row.has_worked and takes_back(row) and not is_reader(row)]
         begun = {row.n for row in worked} | {row.parent for row in worked if row.parent is not None}
         begun = {n for n in begun if not is_joining(self.rows[n])}
         return {n for n in begun if (self.rows[n].state, self.rows[n].cause) != (State.SKIPPED, SkipReason.NEED)}
@@ -316,14 +318,35 @@ def reopen(
         act()
     for n in sorted(left_out):
         tick.move(rows[n], Move.SKIP, cause=SkipReason.ASKED, message="its map has found its items anew")
-    for need, n, condition in needs:
-        if need not in again and n in again and is_joining(rows[n]) and _is_there(tick, rows[need], condition):
-            take_in(tick, rows[need], condition, rows[n])
+    _take_in_ended_needs(tick, run, course, again, _outdate_additions(tick, run, course, again - instead.keys()))
     for n in sorted(again):
         _begin_again(tick, rows[n], has_needs=n in unmet)
     lend_again(tick, run, rows.values())
     leave_if_lost(tick, run, rows.values())
     tick.changes.pardoned.append(run.id)
+
+
+def _outdate_additions(tick: Tick, run: RunRow, course: Course, again: set[int]) -> set[str]:
+    """Record which of these tasks had added others, for `remove_outdated_tasks`; return the names of those others."""
+    adders = {course.rows[n].name for n in again if is_said(course.rows[n].policy, "adds")}
+    is_in_parts = run.id in tick.book.growths or run.tasks > LARGE_TASKS  # such a run cannot be revised
+    text = tick.runs.definition(run.digest) if adders and not is_in_parts else None
+    added = {} if text is None else added_in(json.loads(text))
+    if adders := adders & added.keys():
+        tick.outdated_additions.setdefault(run.id, OutdatedAdditions()).adders |= adders
+    return {name for adder in adders for name in added[adder]}
+
+
+def _take_in_ended_needs(tick: Tick, run: RunRow, course: Course, again: set[int], outdated: set[str]) -> None:
+    """Tell the tasks that run again of the needs that do not."""
+    for upstream, n, condition in course.needs:
+        need, row = course.rows[upstream], course.rows[n]
+        if upstream in again or n not in again or not is_joining(row) or not _is_there(tick, need, condition):
+            continue
+        if row.name in outdated:
+            tick.outdated_additions[run.id].held_back.append((need, condition, row))
+        else:
+            take_in(tick, need, condition, row)
 
 
 def _start_over(tick: Tick, course: Course, again: set[int], discarded: set[int]) -> None:

@@ -16,7 +16,7 @@ from typing import Any
 
 from warrener.errors import InvalidWorkflow
 from warrener.runs import FINAL
-from warrener.states import Move, SkipReason, State
+from warrener.states import TAKEN_OUT, Move, SkipReason, State
 from warrener.store.intents import Intervention
 from warrener.store.runs import RunRow
 from warrener.store.tasks import TaskRow
@@ -43,7 +43,6 @@ from .successors import is_idle, is_joining
 
 Edge = tuple[int, int, str | None]
 """The number of a task, that of one that needs it, and the condition of the edge."""
-_TAKEN_OUT = "the new workflow does not have it"
 
 
 @dataclass(frozen=True, slots=True)
@@ -212,7 +211,7 @@ def _has_begun(row: TaskRow) -> bool:
     """Tell whether a task has begun; one that a person runs again, and that waits for its needs, has not."""
     if is_idle(row):
         return False
-    if row.state is State.SKIPPED and row.message == _TAKEN_OUT:
+    if row.state is State.SKIPPED and row.message == TAKEN_OUT:
         return False  # it may come back
     return row.state not in (State.WAITING, State.READY) or (row.attempt > 0 and not is_joining(row))
 
@@ -358,4 +357,4 @@ def _take_out(tick: Tick, run: RunRow, row: TaskRow) -> None:
     if row.state is State.WAITING:
         if run.closing is not None and is_said(row.policy, "closes"):
             run.closing = run.closing - 1 or None
-        tick.move(row, Move.SKIP, cause=SkipReason.ASKED, message=_TAKEN_OUT)
+        tick.move(row, Move.SKIP, cause=SkipReason.ASKED, message=TAKEN_OUT)

@@ -133,7 +133,7 @@ def _account(tick: Tick, row: TaskRow) -> None:
         forget_items(tick, row)
     if row.kind == Kind.WORKFLOW and row.state is State.CANCELLED:
         cancel_child(tick, row)
-    if row.kind == Kind.JOB:
+    if row.kind in (Kind.JOB, Kind.STAGE):
         mark_ended_task(tick, row)
 
 
@@ -162,7 +162,7 @@ def take_in(tick: Tick, need: TaskRow, condition: str | None, row: TaskRow) -> N
     if condition in (EACH, BEGAN) and is_followed(tick, need):
         verdict = Verdict.KEPT  # it has items, however it ends
     else:
-        has_begun = condition != BEGAN or need.attempt > 0
+        has_begun = condition != BEGAN or need.has_worked
         verdict = verdict_on(condition, need.state, case_of(need), has_begun=has_begun)
     tick.note(row)
     row.unmet -= 1

@@ -1,0 +1,209 @@
+"""Compare a run that was disturbed by faults and commands with an undisturbed run of the same workflow.
+
+This covers the features that the reference interpreter lacks: `repeat`, `adds`, `awaits`, `approve` and `join: any`.
+What a call returns, and whether it fails, depends only on its name, its arguments and the version of its task. The
+operator raises the version of a task and reruns from it, as after repairing an input. The undisturbed run has the final
+versions from the start.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from random import Random
+from typing import Any
+
+from reference.cluster import Cluster
+from rig import Hand, begin, call
+from warrener.dispatch.consuming.effects import signal
+from warrener.dispatch.journal import turn_at
+from warrener.errors import Cause
+from warrener.ids import DEFAULT_PROJECT
+from warrener.messages.orders import Order
+from warrener.messages.reports import Outcome
+from warrener.messages.submissions import CancelRuns
+from warrener.runs import FINAL, RunState
+from warrener.states import State
+from warrener.store import Changes, Transaction
+from warrener.store.intents import What, Wish
+from warrener.values.json_text import compact
+
+_MAX_STEPS = 400
+_LOOP = {"i": "{{ iteration }}", "former": "{{ former | default(0) }}"}
+_APPROVE = {"timeout": "4s", "default": "approve"}
+
+
+def generate_workflow(rng: Random) -> dict[str, Any]:
+    """Return a random workflow. It may be invalid, for example if a join can never be satisfied."""
+    tasks: dict[str, Any] = {}
+    for n in range(rng.randrange(2, 6)):
+        tasks[f"t{n}"] = _generate_task(rng, tasks)
+    if rng.random() < 0.25:
+        tasks["cleanup"] = call(cleanup={"of": rng.choice([*tasks])})
+    inner = {
+        "params": {"p": {"type": "string"}},
+        "tasks": {"w": call(args={"p": "{{ params.p }}", "adds": True}, adds=True), "v": call(needs=["w"])},
+    }
+    workflow: dict[str, Any] = {"tasks": tasks, "workflows": {"inner": inner}}
+    if rng.random() < 0.25:
+        tasks["last"] = call(args={"state": "{{ tasks.t1.state }}"})
+        workflow["finally"] = ["last"]
+    return workflow
+
+
+def _generate_task(rng: Random, earlier: dict[str, Any]) -> dict[str, Any]:
+    needed = rng.sample([*earlier], min(len(earlier), rng.choice([0, 1, 1, 2, 2])))
+    needs = [{"task": name, "on": rng.choices(["succeeded", "done", "failed"], [6, 3, 1])[0]} for name in needed]
+    for need in needs:
+        if earlier[need["task"]].get("adds") and rng.random() < 0.7:
+            need["with_added"] = True
+    join = rng.choice(["all_succeeded", "none_failed", "any", "all_done"]) if len(needs) > 1 else "all_succeeded"
+    read = [name for name in needed if join != "any" and "call" in earlier[name]]
+    args: dict[str, Any] = {name: f"{{{{ tasks.{name}.output | default(0) }}}}" for name in read}
+    task, kind = call(args=args), rng.random()
+    if kind < 0.3:
+        args["adds"] = task["adds"] = True
+    elif kind < 0.45:
+        args |= _LOOP
+        task["repeat"] = {"max": 3, "delay": "2s"}
+    elif kind < 0.55:
+        args["item"], task["for_each"] = "{{ item }}", [1, 2]
+    elif kind < 0.7:
+        text = "".join(f"{{{{ tasks.{name}.output | default(0) | tojson }}}}" for name in read)
+        task = {"workflow": "inner", "params": {"p": f"p{text}"}} | rng.choice([{}, {"repeat": {"max": 2}}])
+    if "call" in task and rng.random() < 0.4:
+        args["may_fail"], task["allow_failure"] = True, rng.random() < 0.7
+    if read and rng.random() < 0.25:
+        task["when"] = f"tasks.{read[0]}.output.flag | default(true)"
+    options = {"approve": _APPROVE, "delay": "3s", "awaits": [{"event": "go", "look_back": "1d"}]}
+    task |= {name: value for name, value in options.items() if rng.random() < 0.15}
+    return task | {"needs": needs, "join": join}
+
+
+def _generate_added(rng: Random, adder: str, value: int) -> dict[str, Any]:
+    tasks: dict[str, Any] = {}
+    for name in sorted(rng.sample("abc", rng.randrange(3))):
+        args = {"value": rng.choice([0, value])}
+        forms = [call(args=args), call(args=args, for_each=[1, 2]), call(args=args | _LOOP, repeat={"max": 2})]
+        if "-" not in adder:
+            forms.append(call(args=args | {"adds": True}, adds=True))
+        task = rng.choice(forms)
+        if not adder.startswith(("w", "t0")) and rng.random() < 0.3:
+            task |= {"needs": ["t0"], "join": rng.choice(["any", "all_done", "none_failed"])}
+        tasks[f"{adder}-{name}"] = task
+    return tasks
+
+
+def _without_run_ids(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {name: _without_run_ids(one) for name, one in value.items() if name != "run"}
+    return value
+
+
+class Execution:
+    """One run of a workflow, with its worker and its operator. `log` lists what they did."""
+
+    def __init__(self, seed: int, workflow: dict[str, Any], versions: Counter[str]) -> None:
+        self.rng, self.versions, self.log = Random(seed), versions, list[str]()
+        self._seed, self._names = seed, [*workflow["tasks"]]
+        self.cluster, self.worker = Cluster(seed, lambda: None), Hand("worker", slots=50)
+        self.cluster.hire(self.worker)
+        self.cluster.do(self._send_event)
+        self.run = begin(self.cluster, **workflow)
+
+    @property
+    def state(self) -> RunState:
+        return self.cluster.run(self.run).state
+
+    def step(self) -> None:
+        """End one running call, or let time pass."""
+        rows = self.cluster.engine.book.in_flight.values()
+        live = {row.attempt_ref for row in rows if row.state is not State.CANCELLING}
+        orders = [*{order.ref: order for order in self.cluster.orders if order.ref in live}.values()]
+        self.cluster.advance_time(0.1 if orders else 2)
+        self.cluster.settle(self.worker.beat(), *([self._perform(self.rng.choice(orders))] if orders else []))
+
+    def disturb(self) -> None:
+        """Send a random command, or restart the scheduler."""
+        action = self.rng.choice(["rerun", "rerun", "rerun", "restart", "cancel"])
+        self.log.append(action)
+        if action == "restart":
+            self.cluster.restart_scheduler()
+        elif action == "cancel":
+            self.cluster.settle(CancelRuns(owner="me", runs=[self.run]))
+            self.finish()
+            if self.state != RunState.SUCCEEDED:
+                self._command("retry")
+        else:
+            name = self.rng.choice(self._names)
+            self.log.append(f"--from {name}")
+            self._command("rerun", tasks=[name], cancel=True)
+            while self.cluster.run(self.run).rerun_pending:
+                self.step()
+            if self.cluster.do(lambda tx: tx.intents.interventions(self.run))[-1].problem is None:
+                self.versions[name] += 1
+
+    def finish(self) -> None:
+        """Let the run end."""
+        for _ in range(_MAX_STEPS):
+            if self.state in FINAL:
+                self.cluster.check()
+                return
+            self.step()
+        raise AssertionError(f"The run does not end: {self.cluster.states(self.run)} after {self.log}")
+
+    def results(self) -> dict[str, Any]:
+        """Return the outputs of the tasks that have succeeded, by name."""
+        rows = self.cluster.do(lambda tx: tx.tasks.of_run(self.run))
+        done = [row for row in rows if row.state is State.SUCCEEDED and row.parent is None]
+        return {row.name: _without_run_ids(json.loads(row.output or "null")) for row in done}
+
+    def _send_event(self, tx: Transaction) -> None:
+        with turn_at(tx, self.cluster.now) as journal:
+            signal(journal, DEFAULT_PROJECT, "go", "", {})
+
+    def _command(self, what: What, **detail: Any) -> None:
+        wish = Wish(self.run, what, self.cluster.now, detail=compact(detail) if detail else None)
+        self.cluster.do(lambda tx: tx.write(Changes(wanted=[wish])))
+        self.cluster.advance_time(1)
+        self.cluster.settle(self.worker.beat())
+
+    def _perform(self, order: Order) -> Any:
+        name, args = order.task_name, order.body.get("args", {})
+        rng = Random(compact([self._seed, name, args, self.versions[name.partition("[")[0]]]))
+        proof = order if order.token else self.cluster.grant(self.worker, order)
+        if args.get("may_fail") and rng.random() < 0.4:
+            self.log.append(f"{name} fails")
+            return self.worker.report(proof, Outcome.FAILED, cause=Cause.ERROR)
+        output: dict[str, Any] = {"value": rng.randrange(10**6), "flag": rng.random() < 0.5}
+        if args.get("adds"):
+            output["tasks"] = _generate_added(rng, name, output["value"])
+        self.log.append(f"{name} succeeds")
+        return self.worker.report(proof, output=output)
+
+
+def check_seed(seed: int) -> bool:
+    """Run one scenario, and return whether it had a successful run to compare.
+
+    Raises:
+        AssertionError: The disturbed run succeeded with other results than a fresh run, or did not end.
+    """
+    workflow, versions = generate_workflow(Random(seed)), Counter[str]()
+    try:
+        disturbed = Execution(seed, workflow, versions)
+    except AssertionError:  # the workflow is invalid
+        return False
+    for _ in range(3):
+        for _ in range(disturbed.rng.randrange(12)):
+            disturbed.step()
+        disturbed.disturb()
+    disturbed.finish()
+    if disturbed.state != RunState.SUCCEEDED:
+        return False
+    fresh = Execution(seed, workflow, versions)
+    fresh.finish()
+    found, expected = disturbed.results(), fresh.results()
+    different = sorted(name for name in found | expected if found.get(name, "absent") != expected.get(name, "absent"))
+    states = {name: [one.cluster.states(one.run).get(name) for one in (disturbed, fresh)] for name in different}
+    assert (fresh.state, different) == (RunState.SUCCEEDED, []), f"{states}\n{compact(workflow)}\n{disturbed.log}"
+    return True
