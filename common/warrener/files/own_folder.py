@@ -157,8 +157,8 @@ class OwnFolder:
         earlier = _moving(self._retained.parent, f"{self._ref.n}{_RECORD}")
         if earlier is None and not names:
             return
-        if earlier is not None and earlier.attempt > self._ref.attempt:
-            return  # this attempt was given up, and its successor has finished
+        if earlier is not None and earlier.attempt >= self._ref.attempt:
+            return  # this attempt, or one that has replaced it, has already finished
         self._work.mkdir(mode=0o700, parents=True, exist_ok=True)
         directories = sorted({str(folder) for name in names for folder in Path(name).parents} - {"."})
         fingerprints = [fingerprint(run, name) for name in names]
