@@ -20,7 +20,6 @@ from warrener.rules.ordering import TOP
 from warrener.store.tasks import TaskRow
 from warrener.values.json_text import compact
 from warrener.workflows.fields.policy import is_said, policy_of
-from warrener_services.scheduler.acts.flow.readers import is_reader
 from warrener_services.scheduler.acts.grace import grace_deadline
 from warrener_services.scheduler.acts.hosts.suspicion import is_apart
 from warrener_services.scheduler.acts.stale_outputs import stale_ranges
@@ -136,8 +135,10 @@ def _order_json(tick: Tick, row: TaskRow, before: str | None, *, claim: bool) ->
     own = f'"run":"{row.run}","n":{row.n},"attempt":{row.attempt}{token}{isolated}{within}{progress}'
     if row.first_attempt is not None:
         own += f',"first_attempt":{row.first_attempt}'
-    if row.kind in (Kind.JOB, Kind.STAGE) and is_said(policy, "repeats") and not is_reader(row):
-        own += f',"iteration":{json.loads(row.section)["item"]["iteration"]}'
+    if row.kind in (Kind.JOB, Kind.STAGE) and is_said(policy, "repeats"):
+        packed = json.loads(row.section)
+        if "repeat" in packed:  # the reader of a map's list repeats without iterations
+            own += f',"iteration":{packed["item"]["iteration"]}'
     if claim and (stale := stale_ranges(tick, row)):
         own += f',"stale_outputs":{json.dumps(stale)}'
     if claim and row.kind == Kind.JOB and '"code":' in section:
