@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+import resource
 import signal
 import subprocess
 import tempfile
@@ -57,7 +58,10 @@ def pytest_cmdline_main(config: pytest.Config) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Set the number of random cases for the selected tier."""
+    """Raise the limit on open files, and set the number of random cases for the selected tier."""
+    # Ordinary accounts start with 1,024 files, and some tests hold both ends of 600 connections.
+    soft_limit, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft_limit, min(hard_limit, 8192)), hard_limit))
     sampling.is_lower_tier = config.getoption("tier") != "all"
     # No deadline: benchmarks measure speed, and a busy machine must not fail a property.
     settings.register_profile("warrener", deadline=None, database=None, max_examples=sampling.case_count(100))

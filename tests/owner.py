@@ -36,7 +36,7 @@ from warrener.worker.service import WorkerService
 
 SHARD = 3
 EPOCH = datetime(2026, 1, 1, tzinfo=UTC)
-SITE = Site("s1", Path("/nonexistent"))
+SITE = Site("s1", Path("/proc/nonexistent"))
 
 
 class VirtualLoop(Threadless, asyncio.SelectorEventLoop):

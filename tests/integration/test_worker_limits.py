@@ -34,7 +34,7 @@ from warrener.worker.owners.direct import DirectReports
 from warrener.worker.owners.log_sender import Printer
 from warrener.worker.performing import unheard
 
-SITE = Site("s1", Path("/nonexistent"))
+SITE = Site("s1", Path("/proc/nonexistent"))
 WHO = Identity(WorkerName("w1"), BootId("b"), Kind.CALL, ("demo",), SITE, 4, "h", None)
 
 

@@ -16,7 +16,7 @@ from warrener.messages.reports import Claims, Outcome
 from warrener.messages.topology import CONTROL
 from warrener.messages.wire import encode
 
-SITE = Site("s1", Path("/nonexistent"))
+SITE = Site("s1", Path("/proc/nonexistent"))
 
 
 async def working(owner: Owner, performer: Scripted, heard: int) -> Claims:

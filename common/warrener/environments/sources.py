@@ -22,7 +22,7 @@ _PIP_TO_UV = {
     "proxy": ("ALL_PROXY", " ", "ALL_PROXY"),
 }
 """Option of pip → variable of uv, the separator of several values there, and the variable's older name."""
-_EMPTY_INDEX = "file:///nonexistent"
+_EMPTY_INDEX = "file:///proc/nonexistent"  # Nobody can create this path, so it is always missing.
 """uv has no variable for pip's `no-index`."""
 
 

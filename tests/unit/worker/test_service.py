@@ -14,7 +14,7 @@ from warrener.files.site import Site
 from warrener.kinds import Kind
 from warrener.messages import topology
 
-SITE = Site("s1", Path("/nonexistent"))
+SITE = Site("s1", Path("/proc/nonexistent"))
 
 
 async def _end_as_in_3_11_2(self: asyncio.Timeout, kind: type[BaseException] | None, *_: object) -> None:
