@@ -7,7 +7,7 @@
 #   scripts/stack keys      once: the secrets, in .warrener/stack
 #   docker compose up
 #
-# Only the gateway is published, on 127.0.0.1:8080 (STACK_PORT); trials/stack/ports.yml also opens the broker and its
+# Only the gateway is published, on 127.0.0.1:8080 (STACK_PORT); tests/chaos/compose/ports.yml also opens the broker and its
 # management. Programs that are alike are services of their own, as each keeps its name, its files and its jobs.
 
 x-program: &program
@@ -249,7 +249,7 @@ services:
     <<: *program
     profiles: [test]
     restart: "no"
-    entrypoint: [tini, "--", python, -m, trials.orchestrator]
+    entrypoint: [tini, "--", python, -m, tests.chaos.mock_orchestrator]
     networks: [inside]
     secrets: [broker, submit.key]
     environment:

@@ -2804,7 +2804,7 @@ components:
       title: NameTaken
       type: object
     Order:
-      description: 'One task to do. `body` is the rendered section of its kind (see `warrener.workflows.definition`).
+      description: 'One task to do. `body` is the rendered section of its kind (see `warrener.workflow.planning.definition`).
 
 
         `token` is set for direct calls only: the proof for (attempt, app). A claimed attempt gets its token by the grant.'

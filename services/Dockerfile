@@ -15,7 +15,7 @@ COPY LICENSE README.md pyproject.toml /build/
 COPY docs/warrener.1 /build/docs/
 COPY common/ /build/common/
 COPY services/ /build/services/
-COPY trials/stack/inside/ /opt/warrener/inside/
+COPY tests/chaos/compose/container/ /opt/warrener/inside/
 # What only building needs leaves again. Unchecked: the modules of an image do not change behind its back.
 RUN python -m pip --python /opt/warrener/bin/python install -q --no-deps --no-build-isolation --no-index /build \
  && python -m pip --python /opt/warrener/bin/python uninstall -q -y \

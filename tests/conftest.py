@@ -19,18 +19,18 @@ import structlog
 import typer.testing
 from hypothesis import settings
 
-import sampling
-from batch_systems import shared_slurm
-from external_servers import POSTGRESQL_URL, RABBITMQ_URL, temporary_database, temporary_vhost
-from recorded_migrations import replay_migrations
-from rig import Hand, Rig
-from ssh_servers import shared_sshd
-from trials.servers.postgresql import PostgreSQLServer
-from trials.servers.rabbitmq import RABBITMQ_4, RabbitMQNode
-from trials.servers.serf import SerfAgent
-from trials.servers.slurm import SlurmServer
-from trials.servers.sshd import SshServer
-from warrener.kinds import Kind
+from tests.support import sampling
+from tests.support.recorded_migrations import replay_migrations
+from tests.support.scheduler_harness import Hand, Rig
+from tests.support.servers.external import POSTGRESQL_URL, RABBITMQ_URL, temporary_database, temporary_vhost
+from tests.support.servers.postgresql import PostgreSQLServer
+from tests.support.servers.rabbitmq import RABBITMQ_4, RabbitMQNode
+from tests.support.servers.serf import SerfAgent
+from tests.support.servers.slurm import SlurmServer
+from tests.support.servers.sshd import SshServer
+from tests.support.slurm import shared_slurm
+from tests.support.ssh import shared_sshd
+from warrener.core.kinds import Kind
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # So it is for what a shell runs in the background, and so it would be for every program that a test interrupts.

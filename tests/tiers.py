@@ -19,9 +19,9 @@ from pathlib import Path
 
 import pytest
 
-from external_servers import POSTGRESQL_URL, RABBITMQ_URL
-from trials.servers.process import MissingProgramError, Process
-from trials.servers.rabbitmq import RABBITMQ_4
+from tests.support.servers.external import POSTGRESQL_URL, RABBITMQ_URL
+from tests.support.servers.process import MissingProgramError, Process
+from tests.support.servers.rabbitmq import RABBITMQ_4
 
 MAX_FLAKY_TESTS = 5
 _TESTS = Path(__file__).parent

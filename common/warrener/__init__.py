@@ -12,10 +12,10 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from warrener.client.blocking import Client
-    from warrener.client.on_asyncio import AsyncClient
-    from warrener.client.views.runs import RunAsked
-    from warrener.errors import (
+    from warrener.api.runs import RunAsked
+    from warrener.client.async_client import AsyncClient
+    from warrener.client.sync_client import Client
+    from warrener.core.errors import (
         ClientClosedError,
         Conflict,
         GatewayUnavailable,
@@ -29,10 +29,10 @@ if TYPE_CHECKING:
         Unavailable,
         WarrenerError,
     )
-    from warrener.relay.writing import Submissions
-    from warrener.worker.functions.telling import last_progress, progress
+    from warrener.relay.submissions import Submissions
+    from warrener.worker.functions.progress import last_progress, progress
     from warrener.worker.functions.worker import Worker
-    from warrener.workflows.python.builder import Task, Workflow
+    from warrener.workflow.builder import Task, Workflow
 
 __all__ = [
     "AsyncClient", "Client", "ClientClosedError", "Conflict", "GatewayUnavailable", "InvalidSettings",
@@ -41,14 +41,14 @@ __all__ = [
 ]  # fmt: skip
 
 _HOMES = {
-    "AsyncClient": "warrener.client.on_asyncio",
-    "Client": "warrener.client.blocking",
-    "RunAsked": "warrener.client.views.runs",
-    "Submissions": "warrener.relay.writing",
-    "Task": "warrener.workflows.python.builder",
+    "AsyncClient": "warrener.client.async_client",
+    "Client": "warrener.client.sync_client",
+    "RunAsked": "warrener.api.runs",
+    "Submissions": "warrener.relay.submissions",
+    "Task": "warrener.workflow.builder",
     "Worker": "warrener.worker.functions.worker",
-    "Workflow": "warrener.workflows.python.builder",
-    **dict.fromkeys(("last_progress", "progress"), "warrener.worker.functions.telling"),
+    "Workflow": "warrener.workflow.builder",
+    **dict.fromkeys(("last_progress", "progress"), "warrener.worker.functions.progress"),
     **dict.fromkeys(
         (
             "Conflict", "GatewayUnavailable", "InvalidSettings", "InvalidWorkflow", "NotFound", "Overloaded", "Refused",

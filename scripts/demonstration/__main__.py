@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
-from trials.servers.process import FleetError, Process, end_with_all_that_was_started
+from tests.support.servers.process import FleetError, Process, end_with_all_that_was_started
 
 CHECKOUT = Path(__file__).parents[2]
 EXAMPLE = CHECKOUT / "examples" / "seattle-weather.yaml"
@@ -73,7 +73,7 @@ def _embedded(place: Path, more: Mapping[str, str] | None = None) -> Iterator[Ma
 @contextmanager
 def _slurm(place: Path) -> Iterator[Mapping[str, str]]:
     """Run `warrener up` with jobs by Slurm, and show them there at the end."""
-    from trials.servers.slurm import SlurmServer
+    from tests.support.servers.slurm import SlurmServer
 
     with tempfile.TemporaryDirectory(prefix="warrener-slurm-") as folder:
         Path(folder).chmod(0o755)  # the nodes' jobs may belong to others
@@ -91,7 +91,7 @@ def _slurm(place: Path) -> Iterator[Mapping[str, str]]:
 @contextmanager
 def _fleet(place: Path) -> Iterator[Mapping[str, str]]:
     """Run every service as a process of its own, on private servers."""
-    from trials.servers.stack import SERVICES, Fleet
+    from tests.support.servers.installation import SERVICES, Fleet
 
     settings = {"WARRENER_STAGE_ROOTS": str(place), "WARRENER_SITE_ROOT": str(place / "site")}
     print("Bringing up RabbitMQ, PostgreSQL and four Serf agents, each private to this demonstration")

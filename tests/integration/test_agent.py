@@ -18,15 +18,15 @@ from random import Random
 import pytest
 from structlog.testing import capture_logs
 
-from trials.servers.process import free_port
-from waiting import until
-from warrener.errors import GossipUnavailable, InvalidSettings
-from warrener.gossip import Gossip, Member, Status
-from warrener.gossips import open_gossip
-from warrener.gossips.agent import Agent, AgentPatience, agent_of, running_agent
-from warrener.gossips.agent_plan import AgentPlan, GossipAddress, seed_of
-from warrener.messages.keys import make_keys
-from warrener.settings import Settings
+from tests.support.servers.process import free_port
+from tests.support.waiting import until
+from warrener.config.settings import Settings
+from warrener.core.errors import GossipUnavailable, InvalidSettings
+from warrener.membership.base import Gossip, Member, Status
+from warrener.membership.factory import open_gossip
+from warrener.membership.serf.agent import Agent, AgentPatience, agent_of, running_agent
+from warrener.membership.serf.agent_config import AgentPlan, GossipAddress, seed_of
+from warrener.messages.signing import make_keys
 
 pytestmark = pytest.mark.serf
 
@@ -187,7 +187,7 @@ async def test_a_member_whose_name_is_taken_takes_another(tmp_path):
 async def test_an_agent_dies_with_its_program(tmp_path):
     code = (
         "import asyncio, sys; from pathlib import Path\n"
-        "from warrener.gossips.agent import *; from warrener.gossips.agent_plan import *\n"
+        "from warrener.membership.serf.agent import *; from warrener.membership.serf.agent_config import *\n"
         "async def main():\n"
         "    there = AgentPlan(GossipAddress('127.0.0.1', int(sys.argv[2])), 'hare', Path(sys.argv[1]), b'k' * 32)\n"
         "    async with running_agent(there):\n"
@@ -211,7 +211,7 @@ async def test_an_agent_dies_with_its_program(tmp_path):
 
 
 async def test_what_a_killed_program_left_is_ended_by_the_next(tmp_path, monkeypatch):
-    monkeypatch.setattr("warrener.gossips.agent._dying_with_us", list)
+    monkeypatch.setattr("warrener.membership.serf.agent._dying_with_us", list)
     there = plan(tmp_path / "agent")
     there.folder.mkdir()
     config = there.folder / "agent.json"
@@ -284,7 +284,7 @@ def test_seeds_are_read_with_and_without_ports():
 
 
 def test_a_name_stays_with_its_folder_and_host(tmp_path):
-    from warrener.gossips.agent_folder import AgentFolder
+    from warrener.membership.serf.agent_dir import AgentFolder
 
     folder = AgentFolder(tmp_path)
     name = folder.name("hare", Random(1))
@@ -293,7 +293,7 @@ def test_a_name_stays_with_its_folder_and_host(tmp_path):
 
 
 async def test_the_doctor_looks_at_the_agent_of_a_program(tmp_path, monkeypatch):
-    from warrener_services.cli.doctor import gossip as doctor
+    from warrener_services.cli.doctor import membership as doctor
     from warrener_services.cli.doctor.findings import Condition
 
     told = Settings(state=tmp_path, agent=f"127.0.0.1:{free_port()}", agent_profile="local")

@@ -16,9 +16,9 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from trials.servers.stack import Fleet
+from tests.support.servers.installation import Fleet
 from warrener import Client
-from warrener.ids import new_run_id
+from warrener.core.ids import new_run_id
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 WORDS = {

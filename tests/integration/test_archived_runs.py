@@ -11,14 +11,14 @@ from random import Random
 import pytest
 from typer.testing import CliRunner
 
-from warrener.housekeeping.archive import Archive
-from warrener.ids import RunId, new_run_id
-from warrener.settings import Settings
-from warrener.store import Changes
-from warrener.store.runs import RunFilter, RunRow
-from warrener.stores import open_store
-from warrener.workflows.definition import Definition
-from warrener.workflows.submission import definition_row
+from warrener.config.settings import Settings
+from warrener.core.ids import RunId, new_run_id
+from warrener.db.base import Changes
+from warrener.db.rows.runs import RunFilter, RunRow
+from warrener.db.store import open_store
+from warrener.maintenance.archive import Archive
+from warrener.workflow.planning.definition import Definition
+from warrener.workflow.planning.submission import definition_row
 from warrener_services.cli.__main__ import app
 
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)

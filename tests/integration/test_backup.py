@@ -10,17 +10,17 @@ from random import Random
 
 import pytest
 
-from warrener.errors import Refused, StoreUnavailable
-from warrener.housekeeping.archive import Archive, Archived
-from warrener.housekeeping.backup import back_up, bring_back, read_backup
-from warrener.ids import RunId, new_run_id
-from warrener.messages.keys import make_keys
-from warrener.settings import Settings
-from warrener.store import Changes, Deployment
-from warrener.store.past import PastRow
-from warrener.store.runs import RunFilter, RunRow
-from warrener.stores import open_store
-from warrener.stores.copies import bring_store_back
+from warrener.config.settings import Settings
+from warrener.core.errors import Refused, StoreUnavailable
+from warrener.core.ids import RunId, new_run_id
+from warrener.db.backup import bring_store_back
+from warrener.db.base import Changes, Deployment
+from warrener.db.rows.retention import PastRow
+from warrener.db.rows.runs import RunFilter, RunRow
+from warrener.db.store import open_store
+from warrener.maintenance.archive import Archive, Archived
+from warrener.maintenance.backup import back_up, bring_back, read_backup
+from warrener.messages.signing import make_keys
 
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)
 RNG = Random(1)

@@ -10,21 +10,21 @@ from typing import Any
 
 import pytest
 
-from attempts import ENV, REF, end_of, is_running, printed, shell, start
-from batch_systems import QUICK, batch_target, shared_slurm
-from jobs import Worker
-from sampling import some
-from ssh_servers import close_hosts, remote_target
-from trials.servers.process import aside
-from trials.servers.slurm import SlurmServer
-from trials.servers.sshd import SshServer
-from waiting import until
-from warrener.errors import Cause, TaskFailed
-from warrener.ids import AttemptRef
-from warrener.target import CannotTell, Job, Lost, Postponed, Resources, Seen, Started, Target
-from warrener.targets.batch.reach import Here
-from warrener.targets.batch.system import Answer, Question
-from warrener.targets.batch.systems.slurm import Slurm
+from tests.support.attempts import ENV, REF, end_of, is_running, printed, shell, start
+from tests.support.job_executor_harness import Worker
+from tests.support.sampling import some
+from tests.support.servers.process import aside
+from tests.support.servers.slurm import SlurmServer
+from tests.support.servers.sshd import SshServer
+from tests.support.slurm import QUICK, batch_target, shared_slurm
+from tests.support.ssh import close_hosts, remote_target
+from tests.support.waiting import until
+from warrener.core.errors import Cause, TaskFailed
+from warrener.core.ids import AttemptRef
+from warrener.targets.base import CannotTell, Job, Lost, Postponed, Resources, Seen, Started, Target
+from warrener.targets.batch.base import Answer, Question
+from warrener.targets.batch.command_runner import Here
+from warrener.targets.batch.slurm import Slurm
 
 
 @pytest.fixture

@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from trials.servers.rabbitmq import RabbitMQNode
-from trials.servers.stack import Fleet
-from waiting import until, until_it_goes
-from warrener.broker import Message, Subscription
-from warrener.brokers.rabbitmq import RabbitMQ
-from warrener.client.on_asyncio import AsyncClient, AsyncRun
-from warrener.errors import BrokerBlocked, GatewayUnavailable
+from tests.support.servers.installation import Fleet
+from tests.support.servers.rabbitmq import RabbitMQNode
+from tests.support.waiting import until, until_it_goes
+from warrener.broker.base import Message, Subscription
+from warrener.broker.rabbitmq.broker import RabbitMQ
+from warrener.client.async_client import AsyncClient, AsyncRun
+from warrener.core.errors import BrokerBlocked, GatewayUnavailable
 from warrener.messages.topology import ORDERS, orders
 
 pytestmark = pytest.mark.rabbitmq

@@ -11,15 +11,15 @@ from pathlib import Path
 
 import pytest
 
-from trials.servers.rabbitmq import RABBITMQ_4, Cluster
-from trials.servers.stack import Fleet
-from waiting import until, until_it_goes
-from warrener.broker import Message, Subscription
-from warrener.brokers.amqp_place import read_place
-from warrener.brokers.rabbitmq import RabbitMQ
-from warrener.client.on_asyncio import AsyncClient, AsyncRun
-from warrener.client.views.runs import RunAsked
-from warrener.errors import BrokerUnavailable, GatewayUnavailable, InvalidSettings
+from tests.support.servers.installation import Fleet
+from tests.support.servers.rabbitmq import RABBITMQ_4, Cluster
+from tests.support.waiting import until, until_it_goes
+from warrener.api.runs import RunAsked
+from warrener.broker.base import Message, Subscription
+from warrener.broker.rabbitmq.broker import RabbitMQ
+from warrener.broker.rabbitmq.connection import read_place
+from warrener.client.async_client import AsyncClient, AsyncRun
+from warrener.core.errors import BrokerUnavailable, GatewayUnavailable, InvalidSettings
 from warrener.messages.topology import ORDERS, PARKED_QUEUE, orders
 
 pytestmark = pytest.mark.rabbitmq

@@ -16,14 +16,14 @@ import pytest
 import structlog
 from structlog.testing import capture_logs
 
-from ssh_servers import noisy_sshd, replaced
-from trials.servers.sshd import SshServer
-from waiting import until
-from warrener.files.site import Site
-from warrener.ssh.hosts import SshHosts
-from warrener.transfer import Source
-from warrener.transfers.folders import bring_folder
-from warrener.transfers.sftp.direct import _from
+from tests.support.servers.sshd import SshServer
+from tests.support.ssh import noisy_sshd, replaced
+from tests.support.waiting import until
+from warrener.fs.site import Site
+from warrener.ssh.connections import SshHosts
+from warrener.transfers.base import Source
+from warrener.transfers.directories import bring_folder
+from warrener.transfers.sftp.direct_copy import _from
 from warrener.transfers.sftp.transfer import SftpTransfer
 
 DATA = os.urandom(200_000)
@@ -71,9 +71,9 @@ class Pair:
 
 @pytest.fixture
 async def pair(sshd: SshServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Pair]:
-    monkeypatch.setattr("warrener.transfers.sftp.arrival.LASTING_BYTES", len(DATA))
-    monkeypatch.setattr("warrener.transfers.sftp.direct._PIECE_BYTES", 70_000)
-    monkeypatch.setattr("warrener.transfers.sftp.arrival.log", structlog.get_logger())  # a used one may be cached
+    monkeypatch.setattr("warrener.transfers.sftp.files.LASTING_BYTES", len(DATA))
+    monkeypatch.setattr("warrener.transfers.sftp.direct_copy._PIECE_BYTES", 70_000)
+    monkeypatch.setattr("warrener.transfers.sftp.files.log", structlog.get_logger())  # a used one may be cached
     pair = Pair(tmp_path)
     yield pair
     await pair.hosts.close()

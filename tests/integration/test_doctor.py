@@ -15,16 +15,17 @@ from pathlib import Path
 import asyncpg
 import pytest
 
-from trials.servers.postgresql import PostgreSQLServer
-from trials.servers.rabbitmq import RabbitMQNode
-from trials.servers.serf import SerfAgent
-from warrener.broker import Message
-from warrener.brokers.rabbitmq import RabbitMQ
-from warrener.errors import Refused
+from tests.support.servers.postgresql import PostgreSQLServer
+from tests.support.servers.rabbitmq import RabbitMQNode
+from tests.support.servers.serf import SerfAgent
+from warrener.broker.base import Message
+from warrener.broker.rabbitmq.broker import RabbitMQ
+from warrener.config.settings import Settings
+from warrener.core.errors import Refused
+from warrener.db import inspection, migrations
+from warrener.db.store import open_store
 from warrener.messages.topology import PARKED_QUEUE
-from warrener.settings import Settings
-from warrener.stores import examined, migrations, open_store
-from warrener_services.cli.doctor import broker
+from warrener_services.cli.doctor import backends
 
 pytestmark = [pytest.mark.rabbitmq, pytest.mark.postgresql, pytest.mark.serf]
 
@@ -111,7 +112,7 @@ async def test_no_user_with_the_documented_permissions_is_at_fault(
     url = await asyncio.to_thread(
         rabbitmq.add_user, amqp_url, f"doctor-{user[:6]}", configure=configure, write=write, read=read
     )
-    found = await broker.look(Settings(broker=url, host="hare"))
+    found = await backends.look(Settings(broker=url, host="hare"))
     about = [finding for finding in found if finding.about == "broker"]
     assert [finding.health for finding in about] == [may], about
     assert ("went round" in about[0].says) == (may == "well")
@@ -160,7 +161,7 @@ async def test_a_slow_host_is_not_taken_for_a_slow_clock(postgresql_url: str, mo
         return known
 
     monkeypatch.setattr(migrations, "of_this_version", slowly)
-    assert abs((await examined.examine(postgresql_url)).clock_s) < 0.5
+    assert abs((await inspection.examine(postgresql_url)).clock_s) < 0.5
 
 
 async def _declare(url: str, *, park: bool = False) -> None:

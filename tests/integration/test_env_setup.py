@@ -9,17 +9,17 @@ from pathlib import Path
 
 import pytest
 
-from warrener.environment import Built
-from warrener.environments import open_environments
-from warrener.errors import Cause, TaskFailed
-from warrener.files.site import Site
-from warrener.ids import BootId, RunId
-from warrener.kinds import Kind
-from warrener.messages.orders import Order
-from warrener.performer import Assignment
-from warrener.values.json_text import Json
-from warrener.workflows.sections import EnvSection
-from warrener_services.env_setup.performer import EnvPerformer
+from warrener.core.errors import Cause, TaskFailed
+from warrener.core.ids import BootId, RunId
+from warrener.core.json_utils import Json
+from warrener.core.kinds import Kind
+from warrener.environments.base import Built
+from warrener.environments.factory import open_environments
+from warrener.fs.site import Site
+from warrener.messages.dispatches import Order
+from warrener.worker.executor import Assignment
+from warrener.workflow.spec.kinds import EnvSection
+from warrener_services.env_setup.executor import EnvPerformer
 
 
 def assignment(site: Site, body: dict[str, Json], printed: list[str]) -> Assignment:

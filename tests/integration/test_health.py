@@ -18,15 +18,15 @@ import httpx
 import pytest
 from structlog.testing import capture_logs
 
-from trials.servers.process import free_port
-from trials.servers.stack import Fleet
-from waiting import until
-from warrener.broker import Delivery, Queue
-from warrener.brokers.memory import MemoryBroker, MemorySubscription
-from warrener.errors import BrokerUnavailable, InvalidSettings, StoreUnavailable
+from tests.support.servers.installation import Fleet
+from tests.support.servers.process import free_port
+from tests.support.waiting import until
+from warrener.broker.base import Delivery, Queue
+from warrener.broker.memory import MemoryBroker, MemorySubscription
+from warrener.config.settings import Settings
+from warrener.core.errors import BrokerUnavailable, InvalidSettings, StoreUnavailable
 from warrener.runtime.health import Health, Vitals, health_socket, serve_health
 from warrener.runtime.watchdog import Patience, Watchdog
-from warrener.settings import Settings
 
 QUICK = Patience(every_s=0.02, lost_after_s=0.1, strikes=3)
 

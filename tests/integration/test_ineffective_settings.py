@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from waiting import until
-from warrener.errors import InvalidSettings
-from warrener.messages.keys import make_keys
-from warrener.settings import Settings
-from warrener.stores import open_store
+from tests.support.waiting import until
+from warrener.config.settings import Settings
+from warrener.core.errors import InvalidSettings
+from warrener.db.store import open_store
+from warrener.messages.signing import make_keys
 from warrener_services.data_staging import __main__ as data_staging
 from warrener_services.scheduler import __main__ as scheduler
 

@@ -6,9 +6,9 @@ import subprocess
 
 import pytest
 
-from jobs import Worker
-from warrener.errors import Cause
-from warrener.values.shell import script_command, with_shell_fallback
+from tests.support.job_executor_harness import Worker
+from warrener.core.errors import Cause
+from warrener.core.posix import script_command, with_shell_fallback
 
 HIDDEN_FAILURES = ["(exit 3)\necho done", "(exit 3) | cat"]
 

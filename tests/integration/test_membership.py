@@ -11,20 +11,20 @@ from random import Random
 
 import pytest
 
-from trials.servers.serf import SerfAgent
-from warrener.brokers.memory import MemoryBroker
-from warrener.gossips import open_gossip
-from warrener.ids import WorkerName
-from warrener.kinds import Kind
+from tests.support.servers.serf import SerfAgent
+from warrener.broker.memory import MemoryBroker
+from warrener.core.ids import WorkerName
+from warrener.core.kinds import Kind
+from warrener.membership.factory import open_gossip
+from warrener.membership.tags import WorkerTag
+from warrener.messages.base import decode
+from warrener.messages.control import Members
 from warrener.messages.heartbeats import Heartbeat
-from warrener.messages.hints import Members
 from warrener.messages.topology import control
-from warrener.messages.wire import decode
-from warrener.rules.fleet.tags import WorkerTag
-from warrener.worker.host.beacon import Beacon
-from warrener_services.gateway.shown.roll import Roll
-from warrener_services.gossip.service import GossipService
-from warrener_services.scheduler.book.fleet.fleet import Fleet
+from warrener.worker.host.tag_publisher import Beacon
+from warrener_services.gateway.registries import Roll
+from warrener_services.gossip.publisher import GossipService
+from warrener_services.scheduler.state.workers.registry import Fleet
 
 pytestmark = [pytest.mark.serf, pytest.mark.slow]
 

@@ -15,13 +15,13 @@ from aiormq.channel import Channel
 from structlog.testing import capture_logs
 
 import warrener
-from trials.servers.rabbitmq import RabbitMQNode
-from waiting import until, until_it_goes
-from warrener.broker import Delivery, Message, Subscription
-from warrener.brokers import open_broker
-from warrener.brokers.amqp_topology import bind_again
-from warrener.brokers.rabbitmq import RabbitMQ
-from warrener.errors import BrokerUnavailable, InvalidSettings, Unroutable
+from tests.support.servers.rabbitmq import RabbitMQNode
+from tests.support.waiting import until, until_it_goes
+from warrener.broker.base import Delivery, Message, Subscription
+from warrener.broker.factory import open_broker
+from warrener.broker.rabbitmq.broker import RabbitMQ
+from warrener.broker.rabbitmq.topology import bind_again
+from warrener.core.errors import BrokerUnavailable, InvalidSettings, Unroutable
 from warrener.messages.topology import CONTROL, ORDERS, PARKED, PARKED_QUEUE, control, orders
 
 pytestmark = pytest.mark.rabbitmq

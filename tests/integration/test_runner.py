@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from waiting import until_now
+from tests.support.waiting import until_now
 from warrener.targets import runner
 
 SOURCE = Path(runner.__file__)

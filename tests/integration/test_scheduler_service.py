@@ -17,49 +17,46 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from structlog.testing import capture_logs
 
-from owner import Scripted, for_ever
-from rig import Hand, call, job
-from trials.servers.postgresql import PostgreSQLServer
-from waiting import until
-from warrener.broker import Broker, Message, Queue
-from warrener.brokers.memory import MemoryBroker
-from warrener.brokers.memory_node import MemoryNode
-from warrener.brokers.rabbitmq import RabbitMQ
-from warrener.clock import SystemClock
-from warrener.errors import BrokerUnavailable, StoreUnavailable
-from warrener.files.site import Site
-from warrener.housekeeping.archive import Archive, Archived
-from warrener.ids import BootId, RunId, RunKey, WorkerName, shard_of
-from warrener.kinds import Kind
+from tests.support.scheduler_harness import Hand, call, job
+from tests.support.servers.postgresql import PostgreSQLServer
+from tests.support.waiting import until
+from tests.support.worker_harness import Scripted, for_ever
+from warrener.broker.base import Broker, Message, Queue
+from warrener.broker.memory import MemoryBroker, MemoryNode
+from warrener.broker.rabbitmq.broker import RabbitMQ
+from warrener.core.clock import SystemClock
+from warrener.core.errors import BrokerUnavailable, StoreUnavailable
+from warrener.core.ids import BootId, RunId, RunKey, WorkerName, shard_of
+from warrener.core.kinds import Kind
+from warrener.core.run_states import RunState
+from warrener.core.task_states import State
+from warrener.db.base import Changes, Store
+from warrener.db.rows.commands import What, Wish
+from warrener.db.rows.runs import RunFilter
+from warrener.db.store import open_store
+from warrener.fs.site import Site
+from warrener.maintenance.archive import Archive, Archived
 from warrener.messages import topology
+from warrener.messages.base import AttemptPart, Body, decode, encode
+from warrener.messages.dispatches import Orders
 from warrener.messages.events import Events
-from warrener.messages.keys import HEADER, ClaimKey, Keys, OrderSigner, SubmitKey
-from warrener.messages.logs import LogChunk, Logs
-from warrener.messages.orders import Orders
-from warrener.messages.reports import Claims
+from warrener.messages.reports import Claims, LogChunk, Logs
+from warrener.messages.signing import HEADER, ClaimKey, Keys, OrderSigner, SubmitKey
 from warrener.messages.submissions import Accepted, RunRequest, Submit
-from warrener.messages.wire import AttemptPart, Body, decode, encode
-from warrener.runs import RunState
-from warrener.states import State
-from warrener.store import Changes, Store
-from warrener.store.intents import What, Wish
-from warrener.store.runs import RunFilter
-from warrener.stores import open_store
-from warrener.worker.identity import Identity
-from warrener.worker.kept.spool import MemorySpool
-from warrener.worker.life import Manners
-from warrener.worker.life import World as WorkersWorld
+from warrener.worker.instance import Manners
+from warrener.worker.instance import World as WorkersWorld
+from warrener.worker.models import Identity
+from warrener.worker.persistence.spool import MemorySpool
 from warrener.worker.service import WorkerService
 from warrener_services.scheduler import engine
-from warrener_services.scheduler.acts import large_runs as parts
-from warrener_services.scheduler.acts import store_news
-from warrener_services.scheduler.acts.flow import intents
-from warrener_services.scheduler.book.history import SHORTEST_S
-from warrener_services.scheduler.loop import emitter, old_runs, service
-from warrener_services.scheduler.loop.apart import in_own_process
-from warrener_services.scheduler.loop.old_runs import Keeping
+from warrener_services.scheduler.config import Terms
+from warrener_services.scheduler.handlers import commands, polling
+from warrener_services.scheduler.lifecycle import expansion as parts
+from warrener_services.scheduler.loop import publisher, retention, service
+from warrener_services.scheduler.loop.planning_process import in_own_process
+from warrener_services.scheduler.loop.retention import Keeping
 from warrener_services.scheduler.loop.service import SchedulerService
-from warrener_services.scheduler.tick.terms import Terms
+from warrener_services.scheduler.state.run_times import SHORTEST_S
 
 SHARDS = 2
 KEYS = Keys(SubmitKey(b"s"), ClaimKey(b"c"), OrderSigner(Ed25519PrivateKey.from_private_bytes(b"k" * 32)))
@@ -266,7 +263,7 @@ async def test_its_terms_can_change_while_it_runs(world: World) -> None:
 
 
 async def test_a_large_run_is_planned_beside_the_loop(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (parts, intents):
+    for module in (parts, commands):
         monkeypatch.setattr(module, "LARGE_TASKS", 100)
     names = [f"t{n}" for n in range(4_500)]
 
@@ -392,7 +389,7 @@ async def test_a_hint_that_fails_is_dropped_at_once_and_the_book_is_not_read_for
 async def test_finished_runs_leave_by_the_policy(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, archiving: bool
 ) -> None:
-    monkeypatch.setattr(old_runs, "_EVERY_S", 0.05)
+    monkeypatch.setattr(retention, "_EVERY_S", 0.05)
     folder = tmp_path / "archive"
     keeping = Keeping(runs=timedelta(seconds=1), archive=Archive(folder, "one") if archiving else None)
     async with world.scheduler(keeping=lambda _: keeping):
@@ -409,7 +406,7 @@ async def test_finished_runs_leave_by_the_policy(
 
 
 async def test_what_cannot_be_archived_stays(world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(old_runs, "_EVERY_S", 0.05)
+    monkeypatch.setattr(retention, "_EVERY_S", 0.05)
     (tmp_path / "file").write_text("")
     keeping = Keeping(runs=timedelta(microseconds=1), archive=Archive(tmp_path / "file" / "archive", "one"))
     with capture_logs() as said:
@@ -480,7 +477,7 @@ async def test_a_second_scheduler_gets_its_share_and_takes_over_the_rest(world: 
 
 
 async def test_what_one_accepts_for_another_is_ordered_at_once(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(store_news, "LOOK_EVERY", timedelta(seconds=20))  # nobody finds it by looking
+    monkeypatch.setattr(polling, "LOOK_EVERY", timedelta(seconds=20))  # nobody finds it by looking
     async with world.scheduler("one"), world.scheduler("two"):
         await wait_for_owners(world, {"one", "two"})
         for n in range(6):
@@ -577,7 +574,7 @@ async def test_a_large_outbox_is_sent_a_part_at_a_time_and_whole(world: World, m
 async def test_a_broker_that_takes_nothing_for_a_while_stops_the_ticks_and_loses_nothing(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(emitter, "MAX_UNSENT", 1)
+    monkeypatch.setattr(publisher, "MAX_UNSENT", 1)
     broker = Cuttable(world.connect(), BrokerUnavailable, "publish")
     async with world.scheduler(broker=broker):
         await world.work("before")

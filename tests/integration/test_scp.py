@@ -10,19 +10,19 @@ from urllib.parse import quote
 
 import pytest
 
-from ssh_servers import noisy_sshd, replaced
-from trials.servers.sshd import SshServer
-from waiting import until
-from warrener.errors import Cause, TaskFailed, Unavailable
-from warrener.files.site import Site
-from warrener.ids import BootId, RunId
-from warrener.kinds import Kind
-from warrener.messages.orders import Order
-from warrener.performer import Assignment
-from warrener.ssh.hosts import SshHosts
-from warrener.transfer import Source
+from tests.support.servers.sshd import SshServer
+from tests.support.ssh import noisy_sshd, replaced
+from tests.support.waiting import until
+from warrener.core.errors import Cause, TaskFailed, Unavailable
+from warrener.core.ids import BootId, RunId
+from warrener.core.kinds import Kind
+from warrener.fs.site import Site
+from warrener.messages.dispatches import Order
+from warrener.ssh.connections import SshHosts
+from warrener.transfers.base import Source
 from warrener.transfers.scp import ScpTransfer
-from warrener_services.data_staging.performer import StagePerformer
+from warrener.worker.executor import Assignment
+from warrener_services.data_staging.executor import StagePerformer
 
 RUN = RunId("0123456789abcdef")
 
@@ -140,7 +140,7 @@ async def test_a_hostile_host_gets_a_sentence_and_changes_nothing(
     place: Place, monkeypatch: pytest.MonkeyPatch, program: str, script: str, said: str
 ) -> None:
     if said == "too slow":
-        monkeypatch.setattr("warrener.ssh.dialogue._STEP_WITHIN_S", 0.1)
+        monkeypatch.setattr("warrener.ssh.script_session._STEP_WITHIN_S", 0.1)
     for act in (place.fetch, place.deliver):
         with replaced(place.server, program, script), pytest.raises(TaskFailed, match=said):
             await act("a")

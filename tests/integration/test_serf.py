@@ -12,37 +12,31 @@ from random import Random
 
 import pytest
 
-from trials.servers.process import aside, free_port
-from trials.servers.serf import SerfAgent
-from waiting import until
-from warrener.broker import Message
-from warrener.brokers.memory import MemoryBroker
-from warrener.errors import GossipUnavailable
-from warrener.gossip import Change, Member, Status
-from warrener.gossips import open_gossip
-from warrener.gossips.serf import SerfGossip
-from warrener.messages.heartbeats import RollCall
-from warrener.messages.hints import Members, MemberSeen
-from warrener.messages.topology import CONTROL, control
-from warrener.messages.wire import decode, encode
-from warrener.rules.fleet.membership import MemberNews, Membership, Notice, after
-from warrener.serfrpc import (
+from tests.support.servers.process import aside, free_port
+from tests.support.servers.serf import SerfAgent
+from tests.support.waiting import until
+from warrener.broker.base import Message
+from warrener.broker.memory import MemoryBroker
+from warrener.core.errors import GossipUnavailable
+from warrener.membership.base import Change, Member, Status
+from warrener.membership.factory import open_gossip
+from warrener.membership.serf.membership import SerfGossip
+from warrener.membership.serf.rpc.client import EventStream, SerfClient
+from warrener.membership.serf.rpc.models import MemberEvent, OtherEvent, QueryAck, QueryEvent, QueryResponse, UserEvent
+from warrener.membership.serf.rpc.protocol import (
     CommandRejected,
     ConnectionLost,
-    EventStream,
     KeyRejected,
     MalformedAnswer,
-    MemberEvent,
     NoAnswer,
-    OtherEvent,
-    QueryAck,
-    QueryEvent,
-    QueryResponse,
-    SerfClient,
     TooSlow,
-    UserEvent,
 )
-from warrener_services.gossip.service import GossipService
+from warrener.membership.snapshot import MemberNews, Membership, Notice, after
+from warrener.messages.base import decode, encode
+from warrener.messages.control import Members, MemberSeen
+from warrener.messages.heartbeats import RollCall
+from warrener.messages.topology import CONTROL, control
+from warrener_services.gossip.publisher import GossipService
 
 pytestmark = pytest.mark.serf
 
@@ -280,7 +274,7 @@ async def test_nobody_listening_is_an_error():
 
 
 async def test_a_reader_that_is_too_slow_is_told_so_after_what_has_come(monkeypatch):
-    monkeypatch.setattr("warrener.serfrpc.streams._MAX_WAITING", 2)
+    monkeypatch.setattr("warrener.membership.serf.rpc.client._MAX_WAITING", 2)
     stream = EventStream(seq=1)
     for n in range(4):
         stream.put(OtherEvent(f"e{n}"))

@@ -14,14 +14,14 @@ from pathlib import Path
 import asyncssh
 import pytest
 
-from trials.servers.process import descendants
-from trials.servers.sshd import SshServer
-from waiting import until
-from warrener.errors import Cause, TaskFailed
-from warrener.files.site import Site
-from warrener.ids import RunId
-from warrener.ssh.hosts import SshHosts
-from warrener.transfers import open_transfers
+from tests.support.servers.process import descendants
+from tests.support.servers.sshd import SshServer
+from tests.support.waiting import until
+from warrener.core.errors import Cause, TaskFailed
+from warrener.core.ids import RunId
+from warrener.fs.site import Site
+from warrener.ssh.connections import SshHosts
+from warrener.transfers.factory import open_transfers
 from warrener.transfers.sftp.transfer import SftpTransfer
 
 RUN = RunId("0123456789abcdef")
@@ -180,7 +180,7 @@ async def test_a_host_whose_disk_hangs_holds_no_transfer_for_ever(
     assert await place.fetched() == "there"
     session, *_ = descendants(sshd.process.pid)
     os.kill(session, signal.SIGSTOP)
-    monkeypatch.setattr("warrener.ssh.hosts._ANSWER_S", 0.5)
+    monkeypatch.setattr("warrener.ssh.connections._ANSWER_S", 0.5)
     with pytest.raises(TaskFailed, match="too slow"):
         await place.fetched()
     monkeypatch.undo()

@@ -13,20 +13,20 @@ from urllib.parse import quote
 
 import pytest
 
-from mailserver import Authority
-from waiting import until
-from warrener.errors import Cause, InvalidSettings, TaskFailed
-from warrener.files.site import Site
-from warrener.ids import BootId, RunId
-from warrener.kinds import Kind
-from warrener.messages.orders import Order
-from warrener.performer import Assignment
-from warrener.transfers import open_transfers
+from tests.support.mail_server import Authority
+from tests.support.waiting import until
+from tests.support.web_server import Page, WebServer
+from warrener.core.errors import Cause, InvalidSettings, TaskFailed
+from warrener.core.ids import BootId, RunId
+from warrener.core.json_utils import Json
+from warrener.core.kinds import Kind
+from warrener.core.sizes import size_text
+from warrener.fs.site import Site
+from warrener.messages.dispatches import Order
+from warrener.transfers.factory import open_transfers
 from warrener.transfers.http import HttpTransfer
-from warrener.values.json_text import Json
-from warrener.values.sizes import size_text
-from warrener_services.data_staging.performer import StagePerformer
-from webserver import Page, WebServer
+from warrener.worker.executor import Assignment
+from warrener_services.data_staging.executor import StagePerformer
 
 RUN = RunId("0123456789abcdef")
 OTHER_RUN = RunId("0123456789abcdeg")

@@ -10,20 +10,20 @@ from typing import Any
 
 import pytest
 
-from attempts import REF, end_all
-from batch_systems import batch_target
-from jobs import Worker
-from ssh_servers import close_hosts, remote_target
-from trials.servers.sshd import SshServer
-from waiting import until
+from tests.support.attempts import REF, end_all
+from tests.support.job_executor_harness import Worker
+from tests.support.servers.sshd import SshServer
+from tests.support.slurm import batch_target
+from tests.support.ssh import close_hosts, remote_target
+from tests.support.waiting import until
 from warrener.messages.reports import Outcome
-from warrener.performer import Assignment
-from warrener.target import Job, Lost, Postponed
-from warrener.targets import attempt_folder
-from warrener.targets.batch.system import Answer
-from warrener.worker.attempt import Work
-from warrener.worker.performing import Running
-from warrener_services.job_submission import performer
+from warrener.targets import attempt_dir
+from warrener.targets.base import Job, Lost, Postponed
+from warrener.targets.batch.base import Answer
+from warrener.worker.attempt_runner import Running
+from warrener.worker.executor import Assignment
+from warrener.worker.models import Work
+from warrener_services.job_submission import executor
 
 SEVEN = 'echo 7 > "$WARRENER_OUTPUT"'
 
@@ -108,7 +108,7 @@ async def test_while_a_batch_system_has_no_room_for_the_intent_of_an_earlier_lif
 
 
 async def test_of_an_intent_on_an_ssh_host_just_before_its_channel_is_cut(sshd: SshServer, tmp_path):
-    attempt_folder.record_intent(tmp_path / "attempts" / REF.file_name, Job(["true"], tmp_path / "run"), "a note")
+    attempt_dir.record_intent(tmp_path / "attempts" / REF.file_name, Job(["true"], tmp_path / "run"), "a note")
     said = {"root": str(tmp_path), "batch_system": ""}
     target = remote_target(sshd.client, sshd.port, said)
     (left,) = await target.found()
@@ -120,12 +120,12 @@ async def test_of_an_intent_on_an_ssh_host_just_before_its_channel_is_cut(sshd: 
 
 async def test_while_a_lease_is_written_that_moved_during_the_start(worker, monkeypatch):
     assignment, launch = worker.assignment("sleep 300"), worker.target._launch
-    writing = Held(attempt_folder.write_lease)
+    writing = Held(attempt_dir.write_lease)
 
     async def launched(*given):
         await launch(*given)
         assignment.lease_until_s += 10
-        monkeypatch.setattr(attempt_folder, "write_lease", writing)
+        monkeypatch.setattr(attempt_dir, "write_lease", writing)
 
     monkeypatch.setattr(worker.target, "_launch", launched)
     performing = asyncio.create_task(worker.performer.perform(assignment))
@@ -138,8 +138,8 @@ async def test_while_a_lease_is_written_that_moved_during_the_start(worker, monk
 
 
 async def test_while_the_output_is_read(worker, monkeypatch):
-    assignment, reading = worker.assignment(SEVEN), Held(performer.output_of)
-    monkeypatch.setattr(performer, "output_of", reading)
+    assignment, reading = worker.assignment(SEVEN), Held(executor.output_of)
+    monkeypatch.setattr(executor, "output_of", reading)
     performing = asyncio.create_task(worker.performer.perform(assignment))
     await until(reading.called.is_set)
     cancel(assignment, performing)

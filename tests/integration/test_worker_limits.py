@@ -10,29 +10,27 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
-from owner import SHARD, Life, Owner, Scripted
-from warrener.broker import Message
-from warrener.brokers.memory import MemoryBroker
-from warrener.clock import SystemClock
-from warrener.errors import BrokerBlocked
-from warrener.files.site import Site
-from warrener.ids import AttemptRef, BootId, WorkerName
-from warrener.kinds import Kind
-from warrener.messages.logs import LogChunk, Logs
-from warrener.messages.orders import Limit
-from warrener.messages.reports import Outcome, Report, Reports
-from warrener.performer import Assignment
-from warrener.worker.attempt import Work
-from warrener.worker.endings import succeeded
-from warrener.worker.identity import Identity
-from warrener.worker.kept.spool import FolderSpool, Spooled
-from warrener.worker.life import Life as WorkersLife
-from warrener.worker.life import World
-from warrener.worker.owners import direct
-from warrener.worker.owners import log_sender as printed
-from warrener.worker.owners.direct import DirectReports
-from warrener.worker.owners.log_sender import Printer
-from warrener.worker.performing import unheard
+from tests.support.worker_harness import SHARD, Life, Owner, Scripted
+from warrener.broker.base import Message
+from warrener.broker.memory import MemoryBroker
+from warrener.core.clock import SystemClock
+from warrener.core.errors import BrokerBlocked
+from warrener.core.ids import AttemptRef, BootId, WorkerName
+from warrener.core.kinds import Kind
+from warrener.fs.site import Site
+from warrener.messages.dispatches import Limit
+from warrener.messages.reports import LogChunk, Logs, Outcome, Report, Reports
+from warrener.worker.attempt_runner import unheard
+from warrener.worker.executor import Assignment
+from warrener.worker.instance import Life as WorkersLife
+from warrener.worker.instance import World
+from warrener.worker.models import Identity, Work
+from warrener.worker.persistence.spool import FolderSpool, Spooled
+from warrener.worker.protocol import log_sender as printed
+from warrener.worker.protocol import reports as direct
+from warrener.worker.protocol.log_sender import Printer
+from warrener.worker.protocol.reports import DirectReports
+from warrener.worker.results import succeeded
 
 SITE = Site("s1", Path("/proc/nonexistent"))
 WHO = Identity(WorkerName("w1"), BootId("b"), Kind.CALL, ("demo",), SITE, 4, "h", None)

@@ -13,12 +13,12 @@ from pathlib import Path
 
 import pytest
 
-from owner import Owner
-from trials.servers.rabbitmq import RabbitMQNode
-from warrener.brokers.rabbitmq import RabbitMQ
-from warrener.kinds import Kind
-from warrener.messages.keys import make_keys, read_keys
+from tests.support.servers.rabbitmq import RabbitMQNode
+from tests.support.worker_harness import Owner
+from warrener.broker.rabbitmq.broker import RabbitMQ
+from warrener.core.kinds import Kind
 from warrener.messages.reports import Outcome
+from warrener.messages.signing import make_keys, read_keys
 
 pytestmark = pytest.mark.rabbitmq
 

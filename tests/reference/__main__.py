@@ -16,8 +16,8 @@ from functools import partial
 
 import structlog
 
-from reference.properties import ViolationError
-from reference.scenario import Scenario
+from tests.reference.properties import ViolationError
+from tests.reference.scenario import Scenario
 
 
 @dataclass

@@ -13,18 +13,18 @@ from unittest.mock import patch
 
 import httpx
 
-from rig import Rig, at_once
-from threadless import Threadless
-from warrener.broker import Delivery
-from warrener.dispatch.dispatcher import Dispatcher
-from warrener.messages.hints import Wake
-from warrener.messages.wire import Body
-from warrener.store import Changes, Transaction
+from tests.support.event_loop import Threadless
+from tests.support.scheduler_harness import Rig, at_once
+from warrener.broker.base import Delivery
+from warrener.db.base import Changes, Transaction
+from warrener.events.processor import Dispatcher
+from warrener.messages.base import Body
+from warrener.messages.control import Wake
 from warrener_services.gateway.app import make_app
-from warrener_services.gateway.door.refusals import Refusals
-from warrener_services.gateway.door.tokens import Tokens
-from warrener_services.gateway.gateway import Gateway
-from warrener_services.gateway.submissions import checking
+from warrener_services.gateway.context import Gateway
+from warrener_services.gateway.middleware.admission_control import Refusals
+from warrener_services.gateway.middleware.auth import Tokens
+from warrener_services.gateway.submissions import validation
 from warrener_services.scheduler.engine import Effects
 
 T = TypeVar("T")
@@ -94,7 +94,10 @@ class Cluster(Rig):
 
         _CurrentGateway.gateway = self._gateway
         # The gateway draws run ids from the system's random source, and ids decide ties between runs.
-        with patch.object(checking, "_rng", self._gateway.rng), asyncio.Runner(loop_factory=_VirtualTimeLoop) as runner:
+        with (
+            patch.object(validation, "_rng", self._gateway.rng),
+            asyncio.Runner(loop_factory=_VirtualTimeLoop) as runner,
+        ):
             return runner.run(main())
 
     async def request(self, method: str, path: str, body: Any, meanwhile: Callable[[float], None]) -> httpx.Response:

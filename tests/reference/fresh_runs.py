@@ -13,20 +13,20 @@ from collections import Counter
 from random import Random
 from typing import Any
 
-from reference.cluster import Cluster
-from rig import Hand, begin, call
-from warrener.dispatch.consuming.effects import signal
-from warrener.dispatch.journal import turn_at
-from warrener.errors import Cause
-from warrener.ids import DEFAULT_PROJECT
-from warrener.messages.orders import Order
+from tests.reference.cluster import Cluster
+from tests.support.scheduler_harness import Hand, begin, call
+from warrener.core.errors import Cause
+from warrener.core.ids import DEFAULT_PROJECT
+from warrener.core.json_utils import compact
+from warrener.core.run_states import FINAL, RunState
+from warrener.core.task_states import State
+from warrener.db.base import Changes, Transaction
+from warrener.db.rows.commands import What, Wish
+from warrener.events.consumer_actions import signal
+from warrener.events.journal import turn_at
+from warrener.messages.dispatches import Order
 from warrener.messages.reports import Outcome
 from warrener.messages.submissions import CancelRuns
-from warrener.runs import FINAL, RunState
-from warrener.states import State
-from warrener.store import Changes, Transaction
-from warrener.store.intents import What, Wish
-from warrener.values.json_text import compact
 
 _MAX_STEPS = 400
 _LOOP = {"i": "{{ iteration }}", "former": "{{ former | default(0) }}"}

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any
 
-from reference.interpreter import get_needs
-from reference.programs import MOVED
+from tests.reference.interpreter import get_needs
+from tests.reference.programs import MOVED
 
 LIMITS = {"limit0": 1, "limit1": 2, "limit2": 1}
 """Each nesting depth has its own limit, so that no task waits for a limit that its own parent holds."""

@@ -17,7 +17,7 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from typing import Any
 
-from reference.programs import ExternalState, get_program_args, run_program
+from tests.reference.programs import ExternalState, get_program_args, run_program
 
 SUCCEEDED, FAILED, SKIPPED, UPSTREAM_FAILED = "succeeded", "failed", "skipped", "upstream_failed"
 _TEMPLATE = re.compile(r"\{\{ (.*) \}\}")

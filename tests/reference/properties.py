@@ -16,11 +16,11 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from reference.generator import LIMITS
-from reference.interpreter import SUCCEEDED, Interpreter
-from reference.programs import MOVED, ExternalState, normalize
-from warrener.store import Transaction
-from warrener.store.tasks import TaskRow
+from tests.reference.generator import LIMITS
+from tests.reference.interpreter import SUCCEEDED, Interpreter
+from tests.reference.programs import MOVED, ExternalState, normalize
+from warrener.db.base import Transaction
+from warrener.db.rows.tasks import TaskRow
 
 ACTIVE = ("running", "cancelling")
 FINAL = ("succeeded", "failed", "cancelled")

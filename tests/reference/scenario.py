@@ -11,21 +11,21 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from reference import generator, properties
-from reference.cluster import BusyLoopError, Cluster
-from reference.interpreter import get_needs
-from reference.programs import MOVED, MissingResourceError, get_program_args, run_program
-from reference.properties import ACTIVE, FINAL, FinallyMonitor, RunModel, ViolationError, join_path
-from rig import START, Hand
-from warrener.errors import Cause
-from warrener.ids import AttemptRef, TaskRef
-from warrener.kinds import Kind
+from tests.reference import generator, properties
+from tests.reference.cluster import BusyLoopError, Cluster
+from tests.reference.interpreter import get_needs
+from tests.reference.programs import MOVED, MissingResourceError, get_program_args, run_program
+from tests.reference.properties import ACTIVE, FINAL, FinallyMonitor, RunModel, ViolationError, join_path
+from tests.support.scheduler_harness import START, Hand
+from warrener.core.errors import Cause
+from warrener.core.ids import AttemptRef, TaskRef
+from warrener.core.kinds import Kind
+from warrener.messages.base import Body
+from warrener.messages.dispatches import Grant, Order
 from warrener.messages.events import Event
-from warrener.messages.orders import Grant, Order
 from warrener.messages.reports import Outcome
-from warrener.messages.wire import Body
-from warrener.targets.job_files import CHECKPOINT
-from warrener.workflows.sections import JobSection
+from warrener.targets.attempt_dir import CHECKPOINT
+from warrener.workflow.spec.kinds import JobSection
 from warrener_services.job_submission.launch import make_job
 
 _SCHEDULE_EVERY_S = 10

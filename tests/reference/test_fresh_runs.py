@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from reference.fresh_runs import check_seed
+from tests.reference.fresh_runs import check_seed
 
 
 def test_disturbed_runs_have_the_results_of_a_fresh_run() -> None:

@@ -7,24 +7,24 @@ from typing import Any
 
 import pytest
 
-from rig import Hand, Rig, accept, call, job
-from warrener.errors import Cause
-from warrener.kinds import Kind
+from tests.support.scheduler_harness import Hand, Rig, accept, call, job
+from warrener.core.errors import Cause
+from warrener.core.field_types import EARLIEST
+from warrener.core.kinds import Kind
+from warrener.core.run_states import RunState
+from warrener.core.task_states import State
+from warrener.db.rows.runs import RunFilter
+from warrener.messages.base import decode
 from warrener.messages.events import AlertNote
-from warrener.messages.keys import HEADER
+from warrener.messages.signing import HEADER
 from warrener.messages.submissions import CancelRuns, RunRequest, Submit
-from warrener.messages.wire import decode
-from warrener.rules.alerts import AlertKind
-from warrener.runs import RunState
-from warrener.states import State
-from warrener.store.runs import RunFilter
-from warrener.values.instants import EARLIEST
-from warrener.workflows import submission as submission_rules
-from warrener.workflows.definition import Definition
-from warrener.workflows.submission import Planner, make_run
+from warrener.scheduling.alerts import AlertKind
+from warrener.workflow.planning import submission as submission_rules
+from warrener.workflow.planning.definition import Definition
+from warrener.workflow.planning.submission import Planner, make_run
 from warrener_services.scheduler import engine
-from warrener_services.scheduler.acts import store_news
-from warrener_services.scheduler.book.book import MAX_STRAYS
+from warrener_services.scheduler.handlers import polling
+from warrener_services.scheduler.state.scheduler_state import MAX_STRAYS
 from warrener_services.scheduler.tick import tick
 
 WORKFLOW = {"workflow": "w", "tasks": {"a": {"call": {"function": "demo.f"}}}}
@@ -143,7 +143,7 @@ def test_text_that_postgresql_does_not_take_comes_to_no_row(rig: Rig, caller: Ha
 
 
 def test_what_is_parked_is_bounded_and_one_alert(rig: Rig, caller: Hand, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(store_news, "MOST_PARKED_BYTES", 20_000)
+    monkeypatch.setattr(polling, "MOST_PARKED_BYTES", 20_000)
     for _ in range(5):
         rig.deliver(*(rig.delivery(b"x" * 1_000, kind="rubbish/1") for _ in range(20)))
     rig.wait(seconds=2)

@@ -6,7 +6,7 @@ import pickle
 from dataclasses import replace
 from random import SystemRandom
 
-from rig import Rig
+from tests.support.scheduler_harness import Rig
 
 
 def test_the_process_for_a_large_run_has_the_chance_of_the_system(rig: Rig) -> None:

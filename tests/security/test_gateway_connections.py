@@ -13,12 +13,12 @@ import httpx
 import pytest
 from structlog.testing import capture_logs
 
-from gateways import running, settings_at
-from waiting import until
-from warrener.broker import Message
-from warrener.brokers.memory import MemoryBroker
-from warrener.client.on_asyncio import AsyncClient
-from warrener_services.gateway.door import connections
+from tests.support.gateway import running, settings_at
+from tests.support.waiting import until
+from warrener.broker.base import Message
+from warrener.broker.memory import MemoryBroker
+from warrener.client.async_client import AsyncClient
+from warrener_services.gateway.middleware import connections
 
 TOKEN = "a-token-for-this-test-only-0123456789"
 HALF = b"GET /runs HTTP/1.1\r\nHost: gateway\r\n"

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from gateways import running, settings_at
-from warrener.settings import Settings
+from tests.support.gateway import running, settings_at
+from warrener.config.settings import Settings
 
 INNER = b"GET /runs HTTP/1.1\r\nHost: gateway\r\n\r\n"
 POST = b"POST /runs HTTP/1.1\r\nHost: gateway\r\nContent-Type: application/json\r\n"

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from gateways import settings_at
-from warrener.errors import InvalidSettings
+from tests.support.gateway import settings_at
+from warrener.core.errors import InvalidSettings
 from warrener_services.gateway.__main__ import run
-from warrener_services.gateway.door.tokens import Tokens
+from warrener_services.gateway.middleware.auth import Tokens
 
 OLD, NEW = "o" * 32, "n" * 32
 

@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
-from jobs import Worker
-from warrener.errors import TaskFailed
-from warrener.files.site import Site
-from warrener.target import CannotTell, Started
+from tests.support.job_executor_harness import Worker
+from warrener.core.errors import TaskFailed
+from warrener.fs.site import Site
+from warrener.targets.base import CannotTell, Started
 from warrener.targets.remote.target import RemoteTarget
-from warrener_services.job_submission.carried import Carried
+from warrener_services.job_submission.file_stager import Carried
 
 
 class Hostile:

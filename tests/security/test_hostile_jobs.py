@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from jobs import Worker, running
-from trials.chaos.campaigns.hostile import JOBS
-from waiting import until
-from warrener.errors import TaskFailed
+from tests.chaos.campaigns.hostile import JOBS
+from tests.support.job_executor_harness import Worker, running
+from tests.support.waiting import until
+from warrener.core.errors import TaskFailed
 
 
 @pytest.mark.parametrize("name", JOBS)

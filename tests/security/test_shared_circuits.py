@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from mill import Mill
-from rig import call
+from tests.support.events_harness import Mill
+from tests.support.scheduler_harness import call
 
 
 def sensing(mill: Mill, *paths: str, faults: int = 0) -> None:

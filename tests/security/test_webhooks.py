@@ -6,8 +6,8 @@ from base64 import b64decode
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-from gateways import raw_client, running, settings_at
-from warrener_services.gateway.data.signatures import BodyKey, TimedKey
+from tests.support.gateway import raw_client, running, settings_at
+from warrener_services.gateway.events.webhook_signatures import BodyKey, TimedKey
 
 SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 KEY = b64decode(SECRET.removeprefix("whsec_"))

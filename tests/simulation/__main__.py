@@ -9,8 +9,8 @@ import time
 from concurrent.futures import ProcessPoolExecutor
 from itertools import chain
 
-from simulation.mutations import MUTATIONS, mutated
-from simulation.world import Result, World
+from tests.simulation.mutations import MUTATIONS, mutated
+from tests.simulation.simulator import Result, World
 
 
 def main() -> int:

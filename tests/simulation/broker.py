@@ -1,6 +1,6 @@
 """The in-process broker behind a network: messages get lost, doubled, delayed and reordered, connections break.
 
-What stays true is what `warrener.broker` promises: a confirmed durable message is in its queues (or on its way there),
+What stays true is what `warrener.broker.base` promises: a confirmed durable message is in its queues (or on its way there),
 an unsettled delivery comes back when its connection is gone, a lost connection heals by itself.
 """
 
@@ -12,16 +12,15 @@ from contextlib import suppress
 from contextvars import Context
 from random import Random
 
-from rig import at_once
-from simulation.faults import Faults
-from simulation.loop import LIFE, Life
-from simulation.stranger import Stranger
-from simulation.trace import Trace
-from warrener.broker import Delivery, Message, OnGone, Queue
-from warrener.brokers.memory import MemoryBroker, MemorySubscription
-from warrener.brokers.memory_node import MemoryNode, deliver
-from warrener.brokers.publish_checks import check_publishable, unroutable
-from warrener.errors import BrokerUnavailable, QueueFull, Refused, Unroutable
+from tests.simulation.attacker import Stranger
+from tests.simulation.faults import Faults
+from tests.simulation.loop import LIFE, Life
+from tests.simulation.trace import Trace
+from tests.support.scheduler_harness import at_once
+from warrener.broker.base import Delivery, Message, OnGone, Queue
+from warrener.broker.memory import MemoryBroker, MemoryNode, MemorySubscription, deliver
+from warrener.broker.validation import check_publishable, unroutable
+from warrener.core.errors import BrokerUnavailable, QueueFull, Refused, Unroutable
 
 OUTSIDE = Context()
 """For timers that belong to no life."""

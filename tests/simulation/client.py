@@ -8,33 +8,40 @@ from contextlib import suppress
 from random import Random
 from typing import Any, Literal
 
-from simulation import schedule
-from simulation.broker import SimBroker
-from simulation.checks import BY_HAND, Checks
-from simulation.data import outside
-from simulation.store import SimStore
-from simulation.trace import Trace
-from warrener.broker import Message, Queue
-from warrener.client.views.interventions import AddAsked, ChangeAsked
-from warrener.cpu import stopped_cpu_clock
-from warrener.errors import BrokerUnavailable, Conflict, InvalidMessage, InvalidWorkflow, StoreRefused, StoreUnavailable
-from warrener.ids import RunId, RunKey, new_token
-from warrener.messages.hints import Wake
-from warrener.messages.keys import HEADER, SubmitKey
+from tests.simulation import schedules
+from tests.simulation.broker import SimBroker
+from tests.simulation.events import producers
+from tests.simulation.invariants import BY_HAND, Checks
+from tests.simulation.store import SimStore
+from tests.simulation.trace import Trace
+from warrener.api.runs import AddAsked, ChangeAsked
+from warrener.broker.base import Message, Queue
+from warrener.core.cpu_limit import stopped_cpu_clock
+from warrener.core.errors import (
+    BrokerUnavailable,
+    Conflict,
+    InvalidMessage,
+    InvalidWorkflow,
+    StoreRefused,
+    StoreUnavailable,
+)
+from warrener.core.ids import RunId, RunKey, new_token
+from warrener.core.json_utils import compact
+from warrener.core.run_states import FINAL
+from warrener.db.base import Changes, Transaction
+from warrener.db.rows.commands import What, Wish
+from warrener.db.rows.host_restrictions import Drain
+from warrener.messages.base import Body, decode, encode
+from warrener.messages.control import Wake
+from warrener.messages.signing import HEADER, SubmitKey
 from warrener.messages.submissions import Accepted, CancelRuns, RunRequest, Submit
 from warrener.messages.topology import CONTROL, REPORTS, SUBMISSIONS
-from warrener.messages.wire import Body, decode, encode
-from warrener.runs import FINAL
-from warrener.store import Changes, Transaction
-from warrener.store.intents import What, Wish
-from warrener.store.restraints import Drain
-from warrener.values.json_text import compact
-from warrener.workflows.definition import Definition
-from warrener.workflows.submission import Planner, definition_row
-from warrener_services.gateway.accepting import checked
-from warrener_services.gateway.callers import HOLDER
-from warrener_services.gateway.gateway import Gateway
+from warrener.workflow.planning.definition import Definition
+from warrener.workflow.planning.submission import Planner, definition_row
+from warrener_services.gateway.context import Gateway
+from warrener_services.gateway.middleware.auth import HOLDER
 from warrener_services.gateway.routes import revisions
+from warrener_services.gateway.submissions.admission import checked
 
 OWNER = "tester"
 _REPLIES = Queue("replies.client", exclusive=True)
@@ -204,13 +211,13 @@ class Client:
         await self._write(lambda tx: tx.write(Changes(wanted=[Wish(RunId(run), what, self._now(), None, detail)])))
 
     async def deploy(self, seed: int) -> None:
-        await self._write(lambda tx: schedule.deploy(seed, self._shards, tx))
+        await self._write(lambda tx: schedules.deploy(seed, self._shards, tx))
 
     async def complete(self, tokens: list[str]) -> None:
-        await outside.complete(self._gateway, self._rng, tokens)
+        await producers.complete(self._gateway, self._rng, tokens)
 
     async def feed(self) -> None:
-        await outside.feed(self._gateway, self._rng)
+        await producers.feed(self._gateway, self._rng)
 
     async def drain(self, worker: str) -> None:
         await self._write(lambda tx: tx.restraints.drain(Drain("worker", worker, "somebody", "", self._now())))

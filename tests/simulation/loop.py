@@ -17,7 +17,7 @@ from contextvars import Context, ContextVar
 from random import Random
 from typing import Any
 
-from threadless import Threadless
+from tests.support.event_loop import Threadless
 
 MAX_STEPS = 400_000
 

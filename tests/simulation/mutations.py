@@ -7,26 +7,24 @@ from contextlib import contextmanager
 from datetime import timedelta
 from typing import Any
 
-from simulation.broker import SimSubscription
-from simulation.loop import LIFE
-from warrener.dispatch import memos
-from warrener.dispatch.conditions import windows
-from warrener.dispatch.consuming import consumption
-from warrener.dispatch.consuming.gatherings import Gatherings
-from warrener.dispatch.journal import Journal
-from warrener.errors import StoreUnavailable
+from tests.simulation.broker import SimSubscription
+from tests.simulation.loop import LIFE
+from warrener.core.errors import StoreUnavailable
+from warrener.core.task_states import HELD, Move, State
+from warrener.events import consumer, processor
+from warrener.events.conditions import run_windows
+from warrener.events.consumer import Gatherings
+from warrener.events.journal import Journal
 from warrener.messages.reports import Reports
-from warrener.states import HELD, Move, State
-from warrener.worker import endings
-from warrener.worker.owners.leases import Leases
-from warrener.workflows.throttles import Throttle
-from warrener_services.gateway.data import callbacks
+from warrener.worker import results
+from warrener.worker.protocol.leases import Leases
+from warrener.workflow.run_throttle import Throttle
+from warrener_services.gateway.events import callbacks
 from warrener_services.scheduler import engine
-from warrener_services.scheduler.acts import claims, heartbeats, reports
-from warrener_services.scheduler.acts.dispatch import waiting
-from warrener_services.scheduler.acts.flow import intents, successors
-from warrener_services.scheduler.acts.placing import bodies
-from warrener_services.scheduler.loop.rounds import Rounds
+from warrener_services.scheduler.dispatch import attempt_specs
+from warrener_services.scheduler.handlers import claims, commands, heartbeats, reports
+from warrener_services.scheduler.lifecycle import successors, waits
+from warrener_services.scheduler.loop.tick_loop import Rounds
 
 Patch = tuple[Any, str, Any]
 
@@ -112,7 +110,7 @@ def _keep_the_book_after_a_failure() -> Sequence[Patch]:
 
 def _finish_what_is_lost() -> Sequence[Patch]:
     """Call an attempt succeeded when its lease runs out."""
-    from warrener_services.scheduler.acts import due
+    from warrener_services.scheduler.handlers import timers as due
 
     def lease(tick: Any, row: Any) -> None:
         if not due._extended(tick, row) and row.state in (State.RUNNING, State.UNREACHABLE):
@@ -123,7 +121,7 @@ def _finish_what_is_lost() -> Sequence[Patch]:
 
 def _skip_the_schedulers_fence() -> Sequence[Patch]:
     """Write for shards that another scheduler took while this one was blocked."""
-    from warrener.stores.queries.shards import SqlShards
+    from warrener.db.queries.shards import SqlShards
 
     return [(SqlShards, "fence", lambda self, epochs: None)]
 
@@ -135,21 +133,21 @@ def _believe_strangers() -> Sequence[Patch]:
 
 def _trust_every_row() -> Sequence[Patch]:
     """Work with whatever the store has."""
-    from warrener_services.scheduler.book import soundness
+    from warrener_services.scheduler.state import validation as soundness
 
     return [(soundness, "fault_of", lambda row: None)]
 
 
 def _catch_exceptions_only() -> Sequence[Patch]:
     """Let out of a worker's task what a function raises, unless it is an Exception."""
-    right = endings.failed_by
+    right = results.failed_by
 
-    def failed_by(error: BaseException, seconds: float) -> endings.Ending:
+    def failed_by(error: BaseException, seconds: float) -> results.Ending:
         if not isinstance(error, Exception):
             raise error
         return right(error, seconds)
 
-    return [(endings, "failed_by", failed_by)]
+    return [(results, "failed_by", failed_by)]
 
 
 def _add_nothing() -> Sequence[Patch]:
@@ -174,17 +172,17 @@ def _fail_at_checkpoints() -> Sequence[Patch]:
 
 def _grow_nothing() -> Sequence[Patch]:
     """Give every try the timeout of the first one."""
-    return [(bodies, "_grows", lambda *_: False)]
+    return [(attempt_specs, "_grows", lambda *_: False)]
 
 
 def _pass_nothing_over() -> Sequence[Patch]:
     """Call a skip, or a rescue, done, and leave its tasks as they are."""
-    return [(intents, "_pass_over", lambda *_: None)]
+    return [(commands, "_pass_over", lambda *_: None)]
 
 
 def _let_all_lead() -> Sequence[Patch]:
     """Give each run keys of its own in the cache."""
-    return [(waiting, "cache_key", lambda packed, body, context, run, **_: run.id + packed["data"]["cache"]["key"])]
+    return [(waits, "cache_key", lambda packed, body, context, run, **_: run.id + packed["data"]["cache"]["key"])]
 
 
 def _wake_no_wait() -> Sequence[Patch]:
@@ -200,13 +198,13 @@ def _wake_no_wait() -> Sequence[Patch]:
 
 def _drop_watched_events() -> Sequence[Patch]:
     """Keep only the first three events of a tick for a subscription."""
-    right = memos.keep_events
-    return [(memos, "keep_events", lambda journal, name, lines: right(journal, name, lines[:3]))]
+    right = processor.keep_events
+    return [(processor, "keep_events", lambda journal, name, lines: right(journal, name, lines[:3]))]
 
 
 def _take_the_retracted() -> Sequence[Patch]:
     """Let triggers take a version in any state."""
-    return [(consumption, "grade", lambda state: 1)]
+    return [(consumer, "grade", lambda state: 1)]
 
 
 def _wait_for_no_silence() -> Sequence[Patch]:
@@ -221,8 +219,8 @@ def _wait_for_no_silence() -> Sequence[Patch]:
 
 def _meet_every_window() -> Sequence[Patch]:
     """Judge a window without its members."""
-    right = windows._judge
-    return [(windows, "_judge", lambda asked, standing: right(asked, {}))]
+    right = run_windows._judge
+    return [(run_windows, "_judge", lambda asked, standing: right(asked, {}))]
 
 
 def _hear_no_answer() -> Sequence[Patch]:

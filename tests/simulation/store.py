@@ -10,15 +10,15 @@ from datetime import UTC, datetime, timedelta
 from random import Random
 from typing import Any, TypeVar
 
-from rig import migrated_engine
-from simulation.faults import Faults
-from simulation.loop import LIFE
-from simulation.trace import Trace
-from warrener.errors import StoreUnavailable
-from warrener.store import Changes, Deployment, Transaction
-from warrener.stores.applied import Applied
-from warrener.stores.sql import SqlStore
-from warrener.stores.sqlite import Inline
+from tests.simulation.faults import Faults
+from tests.simulation.loop import LIFE
+from tests.simulation.trace import Trace
+from tests.support.scheduler_harness import migrated_engine
+from warrener.core.errors import StoreUnavailable
+from warrener.db.base import Changes, Deployment, Transaction
+from warrener.db.driver import Applied
+from warrener.db.sqlite import Inline
+from warrener.db.store import SqlStore
 
 T = TypeVar("T")
 

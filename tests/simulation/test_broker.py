@@ -1,4 +1,4 @@
-"""What only a network can do to a simulated broker; all else is in tests/contracts/test_broker.py."""
+"""What only a network can do to a simulated broker; all else is in tests/contract/test_broker.py."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from random import Random
 
 import pytest
 
-from simulation.broker import Hub
-from simulation.faults import Faults
-from simulation.loop import Life
-from simulation.trace import Trace
-from waiting import until
-from warrener.errors import BrokerUnavailable
+from tests.simulation.broker import Hub
+from tests.simulation.faults import Faults
+from tests.simulation.loop import Life
+from tests.simulation.trace import Trace
+from tests.support.waiting import until
+from warrener.core.errors import BrokerUnavailable
 from warrener.messages.topology import orders
 
 JOBS = orders("job")

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from simulation.mutations import MUTATIONS
+from tests.simulation.mutations import MUTATIONS
 
 SEEDS = int(os.environ.get("SIMULATIONS", "4"))
 FIRST = int(os.environ.get("FIRST_SEED", "0"))

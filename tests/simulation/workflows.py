@@ -6,9 +6,9 @@ from contextlib import suppress
 from random import Random
 from typing import Any
 
-from simulation.work import CONTINUE_EXIT, FAILING_EXIT
-from warrener.errors import InvalidWorkflow
-from warrener.workflows.definition import Definition
+from tests.simulation.executors import CONTINUE_EXIT, FAILING_EXIT
+from warrener.core.errors import InvalidWorkflow
+from warrener.workflow.planning.definition import Definition
 
 _PLACED = (
     {"class": "quick"}, {"requires": "slots >= 2"}, {"prefer": "slots > 2"}, {"spread": {"by": "worker", "max": 1}},

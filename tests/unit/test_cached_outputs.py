@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from warrener.errors import TaskFailed
-from warrener.files.site import Site
-from warrener.ids import AttemptRef, RunId
-from warrener_services.job_submission.errands import Errands
+from warrener.core.errors import TaskFailed
+from warrener.core.ids import AttemptRef, RunId
+from warrener.fs.site import Site
+from warrener_services.job_submission.cache_attempts import Errands
 
 MAKER, READER = RunId("01h8xk2m01h8xk2m"), RunId("01h8xk2m01h8xk2n")
 

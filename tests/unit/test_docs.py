@@ -9,23 +9,22 @@ import pytest
 import yaml
 from _pytest.mark import ParameterSet
 
-from drawing import architecture, language, manual, messages, settings, states
+from generators import architecture, asyncapi, language, man_page, settings, states
 from warrener import Workflow
-from warrener.messages.kinds import KINDS
-from warrener.rules.alerts import RULES
-from warrener.settings import Settings
-from warrener.settings.shown import meanings
-from warrener.states import State
-from warrener.workflows.data.consumers import checked_sources
-from warrener.workflows.planning import RunFacts
-from warrener.workflows.reading.admin_files import read_admin_file
-from warrener.workflows.reading.yaml import read_workflow
-from warrener.workflows.scheduling_file.scheduling import read_scheduling
-from warrener.workflows.schema import json_schema
-from warrener.workflows.targets_file.described import read_described
-from warrener.workflows.templates import filters
-from warrener_services.elastic.rules import read_rules
-from warrener_services.frameworks.served import load_frameworks
+from warrener.config.reference import meanings
+from warrener.config.settings import Settings
+from warrener.core.task_states import State
+from warrener.messages.registry import KINDS
+from warrener.scheduling.alerts import RULES
+from warrener.workflow.loader import read_admin_file, read_workflow
+from warrener.workflow.planning.plan import RunFacts
+from warrener.workflow.scheduling_policy import read_scheduling
+from warrener.workflow.spec.json_schema import json_schema
+from warrener.workflow.spec.triggers import checked_sources
+from warrener.workflow.targets_config import read_described
+from warrener.workflow.templates import filters
+from warrener_services.autoscaler.config import read_rules
+from warrener_services.external.executor import load_frameworks
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
@@ -40,7 +39,7 @@ def _examples(language: str) -> list[ParameterSet]:
         pytest.param(text, id=f"{page.relative_to(ROOT)}-{number}")
         for page in PAGES
         for number, (said, text) in enumerate(_BLOCK.findall(page.read_text()))
-        if said == language and not text.startswith("routes:\n")  # of alerts: tests/unit/gossip/desk/test_routes.py
+        if said == language and not text.startswith("routes:\n")  # of alerts: tests/unit/gossip/alerting/test_routes.py
     ]
 
 
@@ -109,17 +108,17 @@ def test_the_drawn_parts_are_up_to_date(part: object) -> None:
 
 
 def test_the_amqp_contract_is_up_to_date() -> None:
-    assert messages.page("") == (DOCS / messages.FILE).read_text(), "run scripts/draw-messages"
+    assert asyncapi.page("") == (DOCS / asyncapi.FILE).read_text(), "run scripts/draw-messages"
 
 
 def test_the_manual_page_is_up_to_date() -> None:
-    assert manual.page("") == (DOCS / manual.FILE).read_text(), "run scripts/draw-manual"
+    assert man_page.page("") == (DOCS / man_page.FILE).read_text(), "run scripts/draw-manual"
 
 
 def test_the_amqp_contract_describes_every_kind_and_refers_to_what_it_has() -> None:
-    contract = yaml.safe_load((DOCS / messages.FILE).read_text())
+    contract = yaml.safe_load((DOCS / asyncapi.FILE).read_text())
     assert {message["name"] for message in contract["components"]["messages"].values()} == set(KINDS)
-    for reference in re.findall(r"\$ref: '?#/([^'\n]+)", (DOCS / messages.FILE).read_text()):
+    for reference in re.findall(r"\$ref: '?#/([^'\n]+)", (DOCS / asyncapi.FILE).read_text()):
         found = contract
         for step in reference.split("/"):
             found = found[step]

@@ -43,7 +43,7 @@ def test_fixtures_decide_the_markers_and_the_tier(pytester, arguments, selected)
 
 def test_starting_a_server_without_its_marker_fails(pytester):
     source = """
-    from trials.servers.process import Process
+    from tests.support.servers.process import Process
 
     def test_undeclared(tmp_path):
         Process.start("Serf", ["/nonexistent/serf", "agent"], log=tmp_path / "log")
@@ -56,7 +56,7 @@ def test_starting_a_server_without_its_marker_fails(pytester):
 def test_summary_says_how_to_get_a_missing_server(pytester):
     source = """
     import pytest
-    from trials.servers.process import find_program
+    from tests.support.servers.process import find_program
 
     @pytest.mark.parametrize("number", range(3))
     def test_missing(number):

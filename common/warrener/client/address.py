@@ -8,9 +8,9 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
-from warrener.errors import Refused
-from warrener.rules.alerts import redacted
-from warrener.settings import Settings
+from warrener.config.settings import Settings
+from warrener.core.errors import Refused
+from warrener.scheduling.alerts import redacted
 
 UP_LOCK = "up.lock"
 """The file beside the gateway's socket with the process id of a living `warrener up`."""

@@ -16,11 +16,11 @@ from itertools import islice
 from threading import Lock, Thread
 from typing import Any, TypeVar
 
-from warrener.client.calls import Arguments, Function
-from warrener.client.on_asyncio import AsyncClient
-from warrener.errors import ClientClosedError
-from warrener.kinds import REGISTERED
-from warrener.values.json_text import Json
+from warrener.client.async_client import AsyncClient
+from warrener.client.function_calls import Arguments, Function
+from warrener.core.errors import ClientClosedError
+from warrener.core.json_utils import Json
+from warrener.core.kinds import REGISTERED
 
 T = TypeVar("T")
 

@@ -16,18 +16,15 @@ from urllib.parse import quote
 from pydantic import ValidationError
 from pydantic_core import from_json
 
+from warrener.api.runs import RunAsked
 from warrener.client.address import default_owner
-from warrener.client.views.runs import RunAsked
-from warrener.errors import (
-    InvalidWorkflow,
-    NotFound,
-)
-from warrener.ids import ITEM_NAME
-from warrener.values.json_text import Json, compact, in_letters
-from warrener.values.problems import in_words, not_json, sentences
+from warrener.core.errors import InvalidWorkflow, NotFound
+from warrener.core.ids import ITEM_NAME
+from warrener.core.json_utils import Json, compact, in_letters
+from warrener.core.validation import in_words, not_json, sentences
 
 if TYPE_CHECKING:
-    from warrener.workflows.python.builder import Workflow
+    from warrener.workflow.builder import Workflow
 
 
 TIMEOUT_S = 30.0
@@ -70,7 +67,7 @@ def definition_of(workflow: Workflow | Mapping[str, Json] | Path | str) -> dict[
     if isinstance(workflow, Mapping):
         return dict(workflow)
     if isinstance(workflow, (str, Path)):
-        from warrener.workflows.reading.yaml import read_workflow
+        from warrener.workflow.loader import read_workflow
 
         return read_workflow(Path(workflow)).definition
     if not hasattr(workflow, "definition"):

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
-from warrener.errors import Cause, TaskFailed
+from warrener.core.errors import Cause, TaskFailed
 
 _QUESTION = """
 import importlib.util, json, os, platform, sys, sysconfig

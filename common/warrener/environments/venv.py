@@ -1,27 +1,143 @@
-"""Virtual environments, built by uv, or by `python -m venv` and pip where uv is missing."""
+"""Virtual environments, built by uv, or by `python -m venv` and pip where uv is missing.
+
+One step of a build: a command in a process group of its own, read line by line, and gone at the end.
+
+The environment variables of a builder: the sources of packages, and no secret of the worker.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import hashlib
 import json
+import os
+import signal
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from typing import Literal, NamedTuple
 
-from warrener.environment import Built, Log
-from warrener.environments.completeness import Inspector, clear, is_complete, is_spoilt, only_builder, publish, spoil
+from warrener.core.errors import Cause, TaskFailed
+from warrener.core.ids import RunId
+from warrener.environments.base import Built, Log
 from warrener.environments.interpreter import Interpreter, find_python
-from warrener.environments.steps import run_step
-from warrener.environments.surroundings import for_builders
-from warrener.environments.uses import mark_use, uses_of
-from warrener.errors import Cause, TaskFailed
-from warrener.files.regular import entered, replace_regular
-from warrener.files.threads import in_thread
-from warrener.ids import RunId
-from warrener.workflows.sections import EnvSection
+from warrener.environments.lifecycle import (
+    Inspector,
+    clear,
+    is_complete,
+    is_spoilt,
+    mark_use,
+    only_builder,
+    publish,
+    spoil,
+    uses_of,
+)
+from warrener.environments.pip_config import pip_in_words_of_uv
+from warrener.fs.safe_io import entered, replace_regular
+from warrener.fs.threads import in_thread
+from warrener.workflow.spec.kinds import EnvSection
+
+_LINE_BYTES = 8192
+_DRAIN_S = 5.0
+
+
+async def run_step(argv: Sequence[str], *, environ: Mapping[str, str], folder: Path, hold: int, log: Log) -> int:
+    """Run a command to its end and return its exit code; in any case its whole group is killed.
+
+    `hold` is a descriptor that the command inherits: its lock lasts as long as any process of the command, also when
+    this process is killed.
+    """
+    process = await asyncio.create_subprocess_exec(
+        *argv,
+        stdin=asyncio.subprocess.DEVNULL,
+        stdout=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.PIPE,
+        env=dict(environ),
+        cwd=folder,
+        pass_fds=(hold,),
+        start_new_session=True,
+    )
+    assert process.stdout is not None
+    assert process.stderr is not None
+    try:
+        async with asyncio.TaskGroup() as group:
+            readers = [
+                group.create_task(_hear(process.stdout, "stdout", log)),
+                group.create_task(_hear(process.stderr, "stderr", log)),
+            ]
+            code = await process.wait()
+            _kill(process.pid)  # leftovers of the builder would keep the pipes open
+            _, deaf = await asyncio.wait(readers, timeout=_DRAIN_S)
+            for reader in deaf:
+                reader.cancel()
+        return code
+    finally:
+        _kill(process.pid)
+        await asyncio.shield(process.wait())
+
+
+def _kill(group: int) -> None:
+    with suppress(ProcessLookupError, PermissionError):
+        os.killpg(group, signal.SIGKILL)
+
+
+async def _hear(stream: asyncio.StreamReader, name: Literal["stdout", "stderr"], log: Log) -> None:
+    rest = b""
+    while piece := await stream.read(_LINE_BYTES):
+        *lines, rest = (rest + piece).split(b"\n")
+        if len(rest) > _LINE_BYTES:
+            lines, rest = [*lines, rest], b""
+        for line in lines:
+            log(name, line.decode("utf-8", "replace") + "\n")
+    if rest:
+        log(name, rest.decode("utf-8", "replace") + "\n")
+
+
+_NOT_FOR_BUILDERS = ("WARRENER_", "PYTHON", "VIRTUAL_ENV", "CONDA", "__PYVENV")
+"""Prefixes of variables that builders do not get. A source distribution runs foreign code: it must not see the broker's
+password."""
+
+_PLACES_OF_OTHERS = frozenset(
+    {
+        "PIP_PREFIX",
+        "PIP_REQUIRE_VIRTUALENV",
+        "PIP_ROOT",
+        "PIP_TARGET",
+        "PIP_USER",
+        "UV_PROJECT_ENVIRONMENT",
+        "UV_PYTHON",
+        "UV_SYSTEM_PYTHON",
+    }
+)
+
+
+def for_builders(environ: Mapping[str, str]) -> dict[str, str]:
+    """Return the environment variables for building: clean, with pip's configuration said in uv's words too.
+
+    Variables of uv itself win over those of pip.
+    """
+    clean = {
+        name: value
+        for name, value in environ.items()
+        if not name.startswith(_NOT_FOR_BUILDERS) and name not in _PLACES_OF_OTHERS
+    }
+    defaults = {
+        "UV_SYSTEM_CERTS": "1",  # networks with an authority of their own; pip does it by itself
+        "UV_LINK_MODE": "copy",  # a job that edits its packages must not reach the cache of all others
+        "UV_NO_PROGRESS": "1",
+        "PIP_DISABLE_PIP_VERSION_CHECK": "1",
+        "PIP_PROGRESS_BAR": "off",
+    }
+    forced = {
+        "UV_PYTHON_DOWNLOADS": "never",
+        "PIP_NO_INPUT": "1",
+        "PYTHONUNBUFFERED": "1",
+        "PYTHONNOUSERSITE": "1",
+    }
+    return defaults | pip_in_words_of_uv(clean) | clean | forced
+
 
 Builder = Literal["auto", "uv", "pip"]
 

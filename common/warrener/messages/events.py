@@ -8,18 +8,11 @@ from typing import Literal
 
 from pydantic import Field
 
-from warrener.ids import DEFAULT_PROJECT
+from warrener.core.field_types import Code, Count, Instant, Sentence, Word
+from warrener.core.ids import DEFAULT_PROJECT
+from warrener.messages.base import MOST_TOLD, Body, NameText, Part, RunIdText
 from warrener.messages.usage import KnownProgress, Used
-from warrener.messages.wire import (
-    MOST_TOLD,
-    Body,
-    NameText,
-    Part,
-    RunIdText,
-)
-from warrener.rules.alerts import Alert, Severity
-from warrener.values.bounds import Code, Count, Sentence, Word
-from warrener.values.instants import Instant
+from warrener.scheduling.alerts import Alert, Severity
 
 _LOOK = re.compile(r"warrener(?: [A-Za-z0-9_./:=@,'-]+){1,8}")
 """The commands that alerts may tell admins to type: any program may have written the alert."""

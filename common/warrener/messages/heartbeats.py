@@ -10,21 +10,11 @@ from typing import Annotated, Literal
 
 from pydantic import Field, StringConstraints
 
-from warrener.kinds import Kind
+from warrener.core.field_types import Count, Load, Serial, Storable, Word
+from warrener.core.kinds import Kind
+from warrener.messages.base import MOST_HELD, MOST_TOLD, AttemptPart, Body, BootText, NameText, Part, Token, WorkerText
 from warrener.messages.usage import Progress
-from warrener.messages.wire import (
-    MOST_HELD,
-    MOST_TOLD,
-    AttemptPart,
-    Body,
-    BootText,
-    NameText,
-    Part,
-    Token,
-    WorkerText,
-)
-from warrener.rules.placing.amounts import UNCOUNTED, Amounts
-from warrener.values.bounds import Count, Load, Serial, Storable, Word
+from warrener.scheduling.placement.resources import UNCOUNTED, Amounts
 
 Dedication = Annotated[str, StringConstraints(pattern=r"^(class|owner|project)=[a-z0-9-]{1,64}$")]
 CacheKey = Annotated[str, StringConstraints(max_length=16)]

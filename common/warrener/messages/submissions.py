@@ -6,21 +6,10 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from warrener.ids import DEFAULT_PROJECT
-from warrener.messages.wire import (
-    MOST_TAGS,
-    Body,
-    KeyText,
-    NameText,
-    NoteText,
-    Part,
-    ProjectText,
-    RunIdText,
-    TagText,
-)
-from warrener.values.bounds import Sentence, Storable, Word
-from warrener.values.instants import Instant
-from warrener.values.json_text import Json
+from warrener.core.field_types import Instant, Sentence, Storable, Word
+from warrener.core.ids import DEFAULT_PROJECT
+from warrener.core.json_utils import Json
+from warrener.messages.base import MOST_TAGS, Body, KeyText, NameText, NoteText, Part, ProjectText, RunIdText, TagText
 
 MOST_RUNS = 10_000
 """The most runs in one message."""

@@ -17,8 +17,8 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from warrener import lanes
-from warrener.broker import Queue
+from warrener.broker.base import Queue
+from warrener.core import task_queues
 
 IN = "warrener.in"
 ORDERS = "warrener.orders"
@@ -58,7 +58,7 @@ _WORKER_ORDERS_LIVE = timedelta(hours=24)
 
 def orders(lane: str) -> Queue:
     """Return the queue of a lane: `env`, `stage`, `job`, `call.<app>`, or `worker.<worker>`."""
-    expires = _WORKER_ORDERS_LIVE if lanes.is_of_worker(lane) else None
+    expires = _WORKER_ORDERS_LIVE if task_queues.is_of_worker(lane) else None
     return Queue(f"orders.{lane}", [(ORDERS, lane)], expires=expires)
 
 

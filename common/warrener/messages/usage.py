@@ -6,10 +6,9 @@ from typing import Annotated
 
 from pydantic import Field, ValidationError
 
-from warrener.messages.wire import Part
-from warrener.rules.progress import MOST_WORDS
-from warrener.values.bounds import LARGEST, Seconds, Serial, Storable
-from warrener.values.instants import Instant
+from warrener.core.field_types import LARGEST, Instant, Seconds, Serial, Storable
+from warrener.messages.base import Part
+from warrener.scheduling.progress import MOST_WORDS
 
 Share = Annotated[float, Field(ge=0, le=1, allow_inf_nan=False)]
 

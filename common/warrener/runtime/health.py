@@ -18,9 +18,9 @@ from pathlib import Path
 import structlog
 from pydantic import BaseModel, ConfigDict, Field
 
-from warrener.errors import InvalidSettings, in_short
+from warrener.config.settings import Settings
+from warrener.core.errors import InvalidSettings, in_short
 from warrener.runtime.sockets import InUse, resolved, tcp_socket, unix_socket
-from warrener.settings import Settings
 
 OFF = "off"
 SETTING = "WARRENER_HEALTH"

@@ -8,7 +8,7 @@ from typing import Any, TextIO
 
 import structlog
 
-from warrener.values.logins import with_hidden_passwords
+from warrener.core.credentials import with_hidden_passwords
 
 LEVELS = ("debug", "info", "warning", "error")
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from warrener.errors import InvalidSettings
+from warrener.core.errors import InvalidSettings
 
 _BACKLOG = 128
 MAX_PATH_BYTES = 107

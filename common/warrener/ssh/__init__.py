@@ -1,1 +1,1 @@
-"""SSH hosts, for staging and for jobs: `warrener.ssh.hosts`."""
+"""SSH hosts, for staging and for jobs: `warrener.ssh.connections`."""

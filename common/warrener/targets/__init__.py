@@ -1,1 +1,1 @@
-"""The targets, behind `warrener.target`: this host, a batch system, an SSH host."""
+"""The targets, behind `warrener.targets.base`: this host, a batch system, an SSH host."""

@@ -4,6 +4,8 @@ Redirects are followed by hand, five at most, each to an address checked anew; n
 The body is stored as it travels (no decoding), so that sizes and checksums are those of the source. Proxies
 of the environment are not used: a proxy would resolve the name again, unchecked. Trying again is the
 scheduler's business.
+
+Single requests to addresses that users write: sensors, webhooks, HTTP jobs. All pass the guard of staging.
 """
 
 from __future__ import annotations
@@ -11,22 +13,23 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 from dataclasses import replace
 from datetime import timedelta
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import httpx
 
-from warrener.closing import Closing
-from warrener.errors import Cause, TaskFailed, in_short, plain_words
-from warrener.files.site import Site
-from warrener.transfer import Along, Source, Transferred, unseen
-from warrener.transfers import addresses
-from warrener.transfers.arrival import receive
-from warrener.transfers.file import in_run
+from warrener.core.closeable import Closing
+from warrener.core.errors import Cause, TargetDown, TaskFailed, in_short, plain_words
+from warrener.fs.site import Site
+from warrener.transfers import address_checks
+from warrener.transfers.address_checks import checked
+from warrener.transfers.base import Along, Source, Transferred, unseen
+from warrener.transfers.local import in_run
+from warrener.transfers.receiver import receive
 
 T = TypeVar("T")
 
@@ -54,7 +57,7 @@ class HttpTransfer(Closing):
         limit_bytes: int = 1 << 40,
         timeout: timedelta = timedelta(seconds=60),
         piece_within: timedelta = timedelta(seconds=1000),
-        resolve: addresses.Resolve = addresses.resolve,
+        resolve: address_checks.Resolve = address_checks.resolve,
     ) -> None:
         self._runs = site.root / "runs"
         self._allowed = frozenset(host.lower() for host in allowed)
@@ -152,7 +155,7 @@ async def send_checked(
     method: str,
     url: httpx.URL,
     allowed: frozenset[str],
-    resolve: addresses.Resolve = addresses.resolve,
+    resolve: address_checks.Resolve = address_checks.resolve,
     *,
     body: bytes | None = None,
     headers: Mapping[str, str] | None = None,
@@ -160,7 +163,7 @@ async def send_checked(
     """Send a request to the checked addresses of its host, in turn until one accepts; the answer is still open."""
     refused: httpx.HTTPError = httpx.ConnectError(f"{url.host} has no address")
     own = {**(headers or {}), "Host": url.netloc.decode(), "Accept-Encoding": "identity", "User-Agent": "warrener"}
-    for address in await addresses.checked(url.host, url.port or PORTS[url.scheme], allowed, resolve):
+    for address in await address_checks.checked(url.host, url.port or PORTS[url.scheme], allowed, resolve):
         request = client.build_request(
             method, url.copy_with(host=address), content=body, headers=own, extensions={"sni_hostname": url.host}
         )
@@ -207,3 +210,76 @@ def redirected(response: httpx.Response, here: httpx.URL, asked: httpx.URL) -> h
     if here.scheme == "https" and there.scheme == "http":
         raise TaskFailed(Cause.REFUSED, f"{shown(here)} redirects from https down to http: {shown(there)}")
     return read_url(str(there))
+
+
+WITHIN_S = 15.0
+_LATER = frozenset({408, 425, 429})
+
+
+class HttpAnswer(NamedTuple):
+    """An answer, with the beginning of its body."""
+
+    status: int
+    headers: Mapping[str, str]
+    body: bytes
+
+    @property
+    def is_success(self) -> bool:
+        return httpx.codes.is_success(self.status)
+
+
+class GuardedHttp:
+    """`allowed`: the hosts that may have private addresses, as WARRENER_STAGE_HOSTS names them."""
+
+    def __init__(self, allowed: Iterable[str] = ()) -> None:
+        self.allowed = frozenset(host.lower() for host in allowed)
+
+    async def check(self, place: str) -> None:
+        """Raise TaskFailed if no request could go to an address now."""
+        url = read_url(place)
+        await checked(url.host, url.port or PORTS[url.scheme], self.allowed)
+
+    async def request(
+        self,
+        method: str,
+        place: str,
+        *,
+        body: bytes | None = None,
+        headers: Mapping[str, str] | None = None,
+        most_bytes: int = 0,
+    ) -> HttpAnswer:
+        """Send a request, and read at most so much of its answer. Only a GET without headers follows redirects.
+
+        Raises TaskFailed(REFUSED) for the address, and TargetDown if the server is away, slow, busy or broken.
+        """
+        url = here = read_url(place)
+        try:
+            async with (
+                asyncio.timeout(WITHIN_S),
+                httpx.AsyncClient(verify=self._tls, timeout=WITHIN_S, trust_env=False) as client,
+            ):
+                for _ in range(MAX_REDIRECTS + 1):
+                    async with aclosing(
+                        await send_checked(client, method, here, self.allowed, body=body, headers=headers)
+                    ) as answer:
+                        if not answer.has_redirect_location or method != "GET" or headers:
+                            return await _read(answer, most_bytes)
+                        here = redirected(answer, here, url)
+        except TaskFailed as error:
+            raise error if error.cause is Cause.REFUSED else TargetDown(f"{url.host}: {error}") from None
+        except (TimeoutError, httpx.TimeoutException) as error:
+            raise TargetDown(f"{url.host} has not answered within {WITHIN_S:g} s") from error
+        except httpx.HTTPError as error:
+            raise TargetDown(f"{url.host} cannot be reached: {plain_words(in_short(error))}") from error
+        raise TaskFailed(Cause.REFUSED, f"{shown(url)} redirects more than {MAX_REDIRECTS} times")
+
+    @cached_property
+    def _tls(self) -> ssl.SSLContext:
+        return ssl.create_default_context()
+
+
+async def _read(answer: httpx.Response, most_bytes: int) -> HttpAnswer:
+    if answer.is_server_error or answer.status_code in _LATER:
+        raise TargetDown(f"it has answered HTTP {answer.status_code}")
+    body = await anext(answer.aiter_raw(most_bytes), b"") if most_bytes else b""
+    return HttpAnswer(answer.status_code, answer.headers, body)

@@ -19,18 +19,16 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from warrener.closing import Closing
-from warrener.errors import Cause, TaskFailed, Unavailable
-from warrener.files.site import Site
-from warrener.files.threads import in_thread
-from warrener.ssh.dialogue import SUM_WITHIN_S, Dialogue, dialogue
-from warrener.ssh.hosts import Host, SshHosts
-from warrener.transfer import Along, Source, Transferred, unseen
-from warrener.transfers.arrival import PIECE_BYTES, check, receive
-from warrener.transfers.file import in_run
-from warrener.transfers.local import opened
-from warrener.transfers.room import no_room
-from warrener.transfers.sftp.places import SftpRoot, find
+from warrener.core.closeable import Closing
+from warrener.core.errors import Cause, TaskFailed, Unavailable
+from warrener.fs.site import Site
+from warrener.fs.threads import in_thread
+from warrener.ssh.connections import Host, SshHosts
+from warrener.ssh.script_session import SUM_WITHIN_S, Dialogue, dialogue
+from warrener.transfers.base import Along, Source, Transferred, unseen
+from warrener.transfers.local import in_run, opened
+from warrener.transfers.receiver import PIECE_BYTES, check, no_room, receive
+from warrener.transfers.sftp.locations import SftpRoot, find
 
 _AT_ONCE: Final = 2
 """So many files are read on a host at a time, and so many written: each takes one of the ten sessions of sshd.

@@ -6,36 +6,91 @@ makes it a claimed one. Light calls come by the thousand, so none of them has a 
 
 Two ways lead out: a report (into the spool when claimed, in the next batch when direct), or nothing, if the attempt
 belongs to another worker.
+
+Threads that go on after their attempt was stopped. Until they end, no other attempt of their task begins here.
+
+The attempts that a worker began of late: an order that comes twice is carried out once.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Literal
 
 import structlog
 
-from warrener.ids import AttemptRef
-from warrener.kinds import Kind
-from warrener.messages.orders import Order, Refusal, Stop
-from warrener.performer import Assignment, Outliving, Performer
-from warrener.runtime.crash import crash_point
-from warrener.worker import endings
-from warrener.worker.attempt import WaitingOrder, Work, finish, give_back
-from warrener.worker.begun import Begun
-from warrener.worker.kept.in_hand import InHand
-from warrener.worker.life import Life
-from warrener.worker.owners.claims import Granted, OpenClaims
-from warrener.worker.owners.direct import DirectReports
-from warrener.worker.owners.leases import Leases
-from warrener.worker.owners.log_sender import Printer
-from warrener.worker.owners.spooled import SpooledReports, forget
-from warrener.worker.performing import Running, unheard
-from warrener.worker.running_on import RunningOn
+from warrener.core.ids import AttemptRef, TaskRef
+from warrener.core.kinds import Kind
+from warrener.messages.dispatches import Order, Refusal, Stop
+from warrener.runtime.crash_points import crash_point
+from warrener.worker import results
+from warrener.worker.attempt_runner import Running, unheard
+from warrener.worker.executor import Assignment, Outliving, Performer
+from warrener.worker.instance import Life
+from warrener.worker.models import WaitingOrder, Work, finish, give_back
+from warrener.worker.persistence.journal import InHand
+from warrener.worker.protocol.claims import Granted, OpenClaims
+from warrener.worker.protocol.leases import Leases
+from warrener.worker.protocol.log_sender import Printer
+from warrener.worker.protocol.reports import DirectReports, SpooledReports, forget
 from warrener.worker.slots import Slots, is_direct
+
+MOST = 50_000
+LONG_S = 600.0
+"""How long an attempt is remembered. An order comes again soon, after a connection broke, or never."""
+
+
+class Begun:
+    """Remembers attempts in two halves; the older one goes when the younger one is full, or ten minutes old."""
+
+    def __init__(self) -> None:
+        self._new: set[AttemptRef] = set()
+        self._old: set[AttemptRef] = set()
+        self._since_s = 0.0
+
+    def add(self, ref: AttemptRef, now_s: float) -> None:
+        if len(self._new) >= MOST or now_s - self._since_s >= LONG_S:
+            self._old, self._new, self._since_s = self._new, set(), now_s
+        self._new.add(ref)
+
+    def __contains__(self, ref: AttemptRef) -> bool:
+        return ref in self._new or ref in self._old
+
+
+class RunningOn:
+    """The tasks with a thread that goes on, and the orders that are held back for them."""
+
+    def __init__(self) -> None:
+        self._held_back: dict[TaskRef, list[WaitingOrder]] = {}
+
+    def add(self, task: TaskRef, thread: Future[Any], ended: Callable[[], None]) -> None:
+        """Have `ended` called on this loop when the thread has ended."""
+        loop = asyncio.get_running_loop()
+        self._held_back.setdefault(task, [])
+
+        def tell(_: Future[Any]) -> None:
+            with suppress(RuntimeError):  # the loop is closed: the worker is no more
+                loop.call_soon_threadsafe(ended)
+
+        thread.add_done_callback(tell)
+
+    def hold_back(self, item: WaitingOrder) -> bool:
+        """Hold an order back if a thread of its task goes on; return whether it is held."""
+        held = self._held_back.get(item.ref.task) if self._held_back else None
+        if held is None:
+            return False
+        held.append(item)
+        return True
+
+    def remove(self, task: TaskRef) -> list[WaitingOrder]:
+        """Forget a task, and return the orders that were held back."""
+        return self._held_back.pop(task, [])
+
 
 LONG_CALL_S = 1.0
 """A direct call that runs longer needs a lease."""
@@ -213,7 +268,7 @@ class Attempts:
             if self._leases.in_time(until_s, order.lease_s):
                 return self._granted(order, answer.token, until_s, stop)
             log.warning("a grant came too late to begin", attempt=str(order.ref))
-            self._spooled.add(endings.late(order.ref, answer.token), self._who.boot, endings.FIXED_BYTES, ())
+            self._spooled.add(results.late(order.ref, answer.token), self._who.boot, results.FIXED_BYTES, ())
         if answer is not None:
             await finish([item.bundle])
         return None

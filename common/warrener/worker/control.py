@@ -8,18 +8,18 @@ from collections.abc import Callable, Sequence
 
 import structlog
 
-from warrener.broker import Delivery
-from warrener.errors import Cause, Forged, InvalidMessage, TaskFailed, in_short
+from warrener.broker.base import Delivery
+from warrener.core.errors import Cause, Forged, InvalidMessage, TaskFailed, in_short
 from warrener.messages import topology
+from warrener.messages.dispatches import NameTaken
 from warrener.messages.heartbeats import RollCall
-from warrener.messages.keys import HEADER, OrderVerifier
-from warrener.messages.logs import AskWholeLog, WholeLog
-from warrener.messages.looks import LOOK_WITHIN_S, AskLooks, LookAt, Sighting, Sightings
-from warrener.messages.orders import NameTaken
-from warrener.performer import KeepsLogs, Performer, TakesLooks
-from warrener.runtime.listening import read
-from warrener.worker.life import Life
-from warrener.worker.owners.heartbeats import Heartbeats
+from warrener.messages.reports import AskWholeLog, WholeLog
+from warrener.messages.sensors import LOOK_WITHIN_S, AskLooks, LookAt, Sighting, Sightings
+from warrener.messages.signing import HEADER, OrderVerifier
+from warrener.runtime.messaging import read
+from warrener.worker.executor import KeepsLogs, Performer, TakesLooks
+from warrener.worker.instance import Life
+from warrener.worker.protocol.heartbeats import Heartbeats
 
 MOST_SHOWING = 4
 """How many questions for whole logs are answered at a time."""

@@ -8,32 +8,30 @@ from typing import Any
 
 import structlog
 
-from warrener.broker import Delivery, Queue
-from warrener.errors import InvalidMessage, InvalidSettings
-from warrener.ids import NO_ATTEMPT
-from warrener.kinds import Kind
+from warrener.broker.base import Delivery, Queue
+from warrener.core.errors import InvalidMessage, InvalidSettings
+from warrener.core.ids import NO_ATTEMPT
+from warrener.core.kinds import Kind
+from warrener.membership.tags import WorkerTag
 from warrener.messages import topology
-from warrener.messages.orders import Answers
-from warrener.messages.wire import decode
-from warrener.performer import Performer
-from warrener.rules.fleet.tags import WorkerTag
-from warrener.runtime.listening import listen
-from warrener.worker.attempt import Work
+from warrener.messages.base import decode
+from warrener.messages.dispatches import Answers
+from warrener.runtime.messaging import listen
 from warrener.worker.attempts import Attempts, Owners
+from warrener.worker.consumer import OrderIntake
 from warrener.worker.control import Control
-from warrener.worker.host.restraint import Restraint
-from warrener.worker.identity import Identity
-from warrener.worker.kept.lives import Lives
-from warrener.worker.kept.site_folder import site_folder_id
-from warrener.worker.kept.spool import FolderSpool
-from warrener.worker.life import Life, Manners, World
-from warrener.worker.orders import OrderIntake
-from warrener.worker.owners.claims import OpenClaims
-from warrener.worker.owners.direct import DirectReports
-from warrener.worker.owners.heartbeats import Facts, Heartbeats
-from warrener.worker.owners.leases import Leases
-from warrener.worker.owners.log_sender import Printer
-from warrener.worker.owners.spooled import SpooledReports
+from warrener.worker.executor import Performer
+from warrener.worker.host.site_inventory import site_folder_id
+from warrener.worker.host.slot_limiter import Restraint
+from warrener.worker.instance import Life, Manners, World
+from warrener.worker.models import Identity, Work
+from warrener.worker.persistence.instances import Lives
+from warrener.worker.persistence.spool import FolderSpool
+from warrener.worker.protocol.claims import OpenClaims
+from warrener.worker.protocol.heartbeats import Facts, Heartbeats
+from warrener.worker.protocol.leases import Leases
+from warrener.worker.protocol.log_sender import Printer
+from warrener.worker.protocol.reports import DirectReports, SpooledReports
 from warrener.worker.slots import Slots
 
 _LAST_WORDS_S = 3.0

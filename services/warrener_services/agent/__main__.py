@@ -7,9 +7,9 @@ import sys
 
 import structlog
 
-from warrener.gossips.agent_plan import PORT
-from warrener.runtime.serve import serve_program
-from warrener.settings import Settings
+from warrener.config.settings import Settings
+from warrener.membership.serf.agent_config import PORT
+from warrener.runtime.service import serve_program
 
 log = structlog.get_logger("warrener.agent")
 

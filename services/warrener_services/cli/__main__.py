@@ -15,18 +15,42 @@ from typing import Annotated, Any
 import typer
 from typer.core import TyperGroup
 
-from warrener.errors import Refused, WarrenerError
-from warrener_services.cli.fleet import scheduling
-from warrener_services.cli.runs import plan
-
-from .data import cache, circuits, consumers, datasets, events, provenance, subscriptions
-from .doctor import command as doctor
-from .fleet import drain, elastic, find, limits, targets, workers
-from .imports import import_
-from .programs import config, health, relay, serve, settings
-from .runs import init, interventions, logs, revisions, runs, submit, tasks, validate
-from .time import backfill, deploy, schedules
-from .upkeep import alerts, archive, backup, clean, notify, parked
+from warrener.core.errors import Refused, WarrenerError
+from warrener_services.cli.commands import (
+    alerts,
+    archive,
+    autoscaler,
+    backfills,
+    backup,
+    cache,
+    circuits,
+    clean,
+    config,
+    consumers,
+    datasets,
+    dead_letters,
+    deploy,
+    discover,
+    doctor,
+    emails,
+    events,
+    health,
+    import_,
+    init,
+    limits,
+    policy,
+    provenance,
+    relay,
+    run_control,
+    runs,
+    schedules,
+    serve,
+    submit,
+    subscriptions,
+    targets,
+    tasks,
+    workers,
+)
 
 _EPILOG = """\
 [bold]A first run, in two terminals[/bold]
@@ -50,7 +74,7 @@ class _Commands(TyperGroup):
         except typer.BadParameter as error:
             from pydantic import ValidationError
 
-            from warrener.values.problems import in_words
+            from warrener.core.validation import in_words
 
             if isinstance(error.__cause__, ValidationError):
                 error.message = in_words(error.__cause__.errors(include_url=False)[0])
@@ -88,11 +112,11 @@ def _top(
 
 
 for _part in (
-    submit, runs, tasks, interventions, revisions, logs, init, validate, plan, import_,
-    deploy, schedules, backfill, datasets, consumers, events, cache, circuits, subscriptions, provenance,
-    serve, workers, drain, limits,
-    scheduling, targets, find, settings, config, health, elastic, parked, alerts, archive, backup, clean, doctor,
-    notify, relay,
+    submit, runs, tasks, run_control, run_control, tasks, init, submit, submit, import_,
+    deploy, schedules, backfills, datasets, consumers, events, cache, circuits, subscriptions, provenance,
+    serve, workers, workers, limits,
+    policy, targets, discover, config, config, health, autoscaler, dead_letters, alerts, archive, backup, clean, doctor,
+    emails, relay,
 ):  # fmt: skip
     _part.register(app)
 
@@ -116,7 +140,7 @@ def main() -> None:
 
 
 def _say_error(error: WarrenerError) -> None:
-    from .screen import say_aside
+    from warrener_services.cli.formatting.terminal import say_aside
 
     first, *more = str(error).splitlines() or [type(error).__name__]
     if not more:

@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import sys
 
-from warrener.broker import Broker
-from warrener.runtime.serve import serve_program
-from warrener.settings import Settings
-from warrener.ssh.hosts import SshHosts
-from warrener.transfers import open_transfers
-from warrener.transfers.inputs import KeptInputs
-from warrener.transfers.roots import require_directories
-from warrener.worker.program import run_worker, site_of
-from warrener.worker.several import Several
-
-from .performer import StagePerformer
+from warrener.broker.base import Broker
+from warrener.config.settings import Settings
+from warrener.runtime.service import serve_program
+from warrener.ssh.connections import SshHosts
+from warrener.transfers.factory import open_transfers
+from warrener.transfers.input_cache import KeptInputs
+from warrener.transfers.paths import require_directories
+from warrener.worker.multi_kind import Several
+from warrener.worker.startup import run_worker, site_of
+from warrener_services.data_staging.executor import StagePerformer
 
 
 async def run(settings: Settings, broker: Broker | None = None, several: Several | None = None) -> None:

@@ -8,13 +8,13 @@ import stat
 from collections.abc import Mapping
 from http import HTTPStatus
 
-from warrener.errors import Cause, TaskFailed
-from warrener.messages.looks import LookAt, Sighting
-from warrener.transfer import Transfer
-from warrener.transfers.file import FileTransfer
+from warrener.core.errors import Cause, TaskFailed
+from warrener.messages.sensors import LookAt, Sighting
+from warrener.transfers.base import Transfer
+from warrener.transfers.http import GuardedHttp
+from warrener.transfers.local import FileTransfer
 from warrener.transfers.paths import open_folder
-from warrener.transfers.requests import GuardedHttp
-from warrener.workflows.sections import has_scheme
+from warrener.workflow.spec.kinds import has_scheme
 
 
 async def look_at_url(http: GuardedHttp, url: str) -> Sighting:

@@ -5,14 +5,13 @@ from __future__ import annotations
 import os
 import sys
 
-from warrener.broker import Broker
-from warrener.environments import open_environments
-from warrener.runtime.serve import serve_program
-from warrener.settings import Settings
-from warrener.worker.program import run_worker, site_of
-from warrener.worker.several import Several
-
-from .performer import EnvPerformer
+from warrener.broker.base import Broker
+from warrener.config.settings import Settings
+from warrener.environments.factory import open_environments
+from warrener.runtime.service import serve_program
+from warrener.worker.multi_kind import Several
+from warrener.worker.startup import run_worker, site_of
+from warrener_services.env_setup.executor import EnvPerformer
 
 
 async def run(settings: Settings, broker: Broker | None = None, several: Several | None = None) -> None:

@@ -7,23 +7,22 @@ from random import SystemRandom
 
 import structlog
 
-from warrener.broker import Broker
-from warrener.brokers import lent_or_own
-from warrener.clock import SharedClock, SystemClock
-from warrener.ids import new_token
-from warrener.runtime.configuration import take_over
-from warrener.runtime.serve import serve_program
-from warrener.runtime.watched import watched
-from warrener.settings import Settings
-from warrener.settings.live import live
-from warrener.stores import open_store
-
-from .door.listening_socket import listening
-from .door.tokens import Tokens
-from .gateway import Gateway
-from .service import serve
-from .shown.roll import Roll
-from .submissions.backlog import Backlog
+from warrener.broker.base import Broker
+from warrener.broker.factory import lent_or_own
+from warrener.config.dynamic import live
+from warrener.config.settings import Settings
+from warrener.core.clock import SharedClock, SystemClock
+from warrener.core.ids import new_token
+from warrener.db.store import open_store
+from warrener.runtime.config_sync import take_over
+from warrener.runtime.service import serve_program
+from warrener.runtime.watchdog import watched
+from warrener_services.gateway.context import Gateway
+from warrener_services.gateway.middleware.auth import Tokens
+from warrener_services.gateway.middleware.connections import listening
+from warrener_services.gateway.registries import Roll
+from warrener_services.gateway.service import serve
+from warrener_services.gateway.submissions.writer import Backlog
 
 log = structlog.get_logger(__name__)
 

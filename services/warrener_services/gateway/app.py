@@ -21,38 +21,52 @@ from pydantic import BaseModel
 from starlette.exceptions import HTTPException
 from starlette.routing import Match
 
-from warrener.client.views.alerts import AckAsked
-from warrener.client.views.runs import Submission
-from warrener.errors import Conflict, Forged, InvalidWorkflow, NotFound, Overloaded, Refused, Unavailable, WarrenerError
-
-from .accepting import accept
-from .door.guard import App, Guard, Receive, Scope, Send
-from .door.refusals import Refusals
-from .door.tokens import Tokens
-from .door.unreadable import UnreadableRequest, unreadable
-from .gateway import Gateway
-from .routes import (
-    configuration,
-    deployment,
+from warrener.api.alerts import AckAsked
+from warrener.api.runs import Submission
+from warrener.core.errors import (
+    Conflict,
+    Forged,
+    InvalidWorkflow,
+    NotFound,
+    Overloaded,
+    Refused,
+    Unavailable,
+    WarrenerError,
+)
+from warrener_services.gateway.context import Gateway
+from warrener_services.gateway.middleware.admission_control import Refusals
+from warrener_services.gateway.middleware.auth import Tokens
+from warrener_services.gateway.middleware.request_guard import App, Guard, Receive, Scope, Send
+from warrener_services.gateway.request_errors import UnreadableRequest, unreadable
+from warrener_services.gateway.routes import (
+    alerts,
+    cache,
+    circuits,
+    code_packages,
+    config,
+    datasets,
+    dead_letters,
     drains,
-    interventions,
+    events,
     limits,
-    packs,
-    parked,
+    mailboxes,
+    provenance,
     revisions,
+    run_commands,
     runs,
     schedules,
-    scheduling,
+    scheduling_policy,
+    subscriptions,
+    system,
     targets,
-    task_pages,
+    task_lists,
     tasks,
 )
-from .routes.data import cache, circuits, datasets, events, provenance, subscriptions
-from .routes.given import caller_of
-from .routes.mail import alerts, mailboxes
-from .routes.mail.alerts import AlertsAsked
-from .routes.runs import RunsAsked
-from .routes.task_pages import TasksAsked
+from warrener_services.gateway.routes.alerts import AlertsAsked
+from warrener_services.gateway.routes.dependencies import caller_of
+from warrener_services.gateway.routes.runs import RunsAsked
+from warrener_services.gateway.routes.task_lists import TasksAsked
+from warrener_services.gateway.submissions.admission import accept
 
 log = structlog.get_logger(__name__)
 
@@ -124,18 +138,18 @@ def make_app(gateway: Gateway, *, tokens: Tokens, refusals: Refusals) -> App:
     )
     app.state.gateway = gateway
     parts = (
-        runs, interventions, revisions, task_pages, tasks, parked, alerts, deployment, drains, limits, configuration,
-        scheduling, targets, schedules, packs, mailboxes, datasets, events, cache, circuits, subscriptions, provenance,
+        runs, run_commands, revisions, task_lists, tasks, dead_letters, alerts, system, drains, limits, config,
+        scheduling_policy, targets, schedules, code_packages, mailboxes, datasets, events, cache, circuits, subscriptions, provenance,
     )  # fmt: skip
     for part in parts:
         app.include_router(part.router, dependencies=[Depends(caller_of)])
     app.include_router(events.open_router)
-    app.include_router(packs.open_router)
+    app.include_router(code_packages.open_router)
     app.add_exception_handler(WarrenerError, _refused)
     app.add_exception_handler(RequestValidationError, _unreadable)
     app.add_exception_handler(HTTPException, _no_route)
     app.add_exception_handler(Exception, _broken)
-    open_routes = [*events.open_router.routes, *packs.open_router.routes]
+    open_routes = [*events.open_router.routes, *code_packages.open_router.routes]
     return Guard(_Submissions(cast("App", app), gateway), tokens=tokens, refusals=refusals, open_routes=open_routes)
 
 

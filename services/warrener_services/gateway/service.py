@@ -12,22 +12,21 @@ from typing import Any, cast
 import structlog
 import uvicorn
 
-from warrener.broker import Delivery, Message
-from warrener.ids import WorkerName, new_token
+from warrener.broker.base import Delivery, Message
+from warrener.core.ids import WorkerName, new_token
+from warrener.messages.base import Body, encode
+from warrener.messages.control import Demand, Elastic, Members
 from warrener.messages.events import Events
 from warrener.messages.heartbeats import Heartbeat, RollCall
-from warrener.messages.hints import Demand, Elastic, Members
 from warrener.messages.topology import CONTROL, control, events
-from warrener.messages.wire import Body, encode
-from warrener.runtime.listening import listen, read
-from warrener.runtime.restarts import lasting
-
-from .app import make_app
-from .data.flowing import keep_flowing
-from .door.connections import Connections
-from .door.room import MAX_CONNECTIONS
-from .door.tokens import Tokens
-from .gateway import Gateway
+from warrener.runtime.messaging import listen, read
+from warrener.runtime.supervision import lasting
+from warrener_services.gateway.app import make_app
+from warrener_services.gateway.context import Gateway
+from warrener_services.gateway.events.supervisor import keep_flowing
+from warrener_services.gateway.middleware.admission_control import MAX_CONNECTIONS
+from warrener_services.gateway.middleware.auth import Tokens
+from warrener_services.gateway.middleware.connections import Connections
 
 log = structlog.get_logger(__name__)
 

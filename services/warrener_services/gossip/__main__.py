@@ -8,17 +8,16 @@ from random import SystemRandom
 
 import structlog
 
-from warrener.broker import Broker
-from warrener.brokers import lent_or_own
-from warrener.gossips import open_gossip
-from warrener.ids import new_token
-from warrener.runtime.serve import serve_program
-from warrener.runtime.watched import watched
-from warrener.settings import Settings
-
-from .desk.from_settings import desk_of
-from .pool import tell_the_pool
-from .service import GossipService
+from warrener.broker.base import Broker
+from warrener.broker.factory import lent_or_own
+from warrener.config.settings import Settings
+from warrener.core.ids import new_token
+from warrener.membership.factory import open_gossip
+from warrener.runtime.service import serve_program
+from warrener.runtime.watchdog import watched
+from warrener_services.gossip.alerting.processor import desk_of
+from warrener_services.gossip.broadcast import tell_the_pool
+from warrener_services.gossip.publisher import GossipService
 
 log = structlog.get_logger(__name__)
 

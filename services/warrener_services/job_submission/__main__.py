@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import sys
 
-from warrener.broker import Broker
-from warrener.clock import SystemClock
-from warrener.housekeeping.far_cleaning import CLEANER
-from warrener.runtime.serve import serve_program
-from warrener.settings import Settings
-from warrener.settings.live import live
-from warrener.worker.keeper import Keeper
-from warrener.worker.program import JobsAway, run_worker, site_of
-from warrener.worker.several import Several
-
-from .performer import JobPerformer
-from .place import JobsPlace
+from warrener.broker.base import Broker
+from warrener.config.dynamic import live
+from warrener.config.settings import Settings
+from warrener.core.clock import SystemClock
+from warrener.maintenance.remote_cleanup import CLEANER
+from warrener.runtime.service import serve_program
+from warrener.worker.failover import Keeper
+from warrener.worker.multi_kind import Several
+from warrener.worker.startup import JobsAway, run_worker, site_of
+from warrener_services.job_submission.executor import JobPerformer
+from warrener_services.job_submission.target_factory import JobsPlace
 
 
 async def run(settings: Settings, broker: Broker | None = None, several: Several | None = None) -> None:

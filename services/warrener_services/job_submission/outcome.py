@@ -1,18 +1,29 @@
-"""The outcome of a job: an output, or a failure with its reason."""
+"""The outcome of a job: an output, or a failure with its reason.
+
+The parts of a job: which of them decides how the attempt ended.
+
+before fails                     cause `before`; the main command and `after` do not run (`after` with `always`)
+before exits with skip_exit      succeeded; nothing else runs
+the main command fails           its own cause, whatever `after` does
+after fails                      cause `after`
+after, with `decides`            its exit code is that of the attempt: it masks the main command's
+"""
 
 from __future__ import annotations
 
 import json
 import signal
-from typing import Final, NoReturn
+from dataclasses import replace
+from typing import Final, NamedTuple, NoReturn
 
-from warrener.errors import Cause, TaskFailed
-from warrener.kinds import MAX_OUTPUT_BYTES
-from warrener.target import AS_THEY_COME, Ended, Lost, Recorded, Resources
-from warrener.values.json_text import Json
-from warrener.values.sizes import binary_size_text
-
-from .redaction import Redaction
+from warrener.core.errors import Cause, TaskFailed
+from warrener.core.json_utils import Json
+from warrener.core.kinds import MAX_OUTPUT_BYTES
+from warrener.core.sizes import binary_size_text
+from warrener.scheduling.retries import as_in_shells
+from warrener.targets.base import AS_THEY_COME, Ended, Lost, PartEnd, Recorded, Resources
+from warrener.workflow.spec.kinds import JobSection
+from warrener_services.job_submission.redaction import Redaction
 
 _LOST: Final = {
     "lease": "its lease ran out: the worker had no answer from a scheduler; it was ended",
@@ -118,3 +129,42 @@ def _refuse_constant(name: str) -> NoReturn:
 
 def _bad_output(why: str) -> TaskFailed:
     return TaskFailed(Cause.ERROR, f"the command ended well, but its output (WARRENER_OUTPUT) {why}", exit_code=0)
+
+
+class Decided(NamedTuple):
+    """The end of the part that decides.
+
+    `part` is the cause if it failed, and is not the main command. `exits` names all ends.
+    """
+
+    ended: Ended
+    part: Cause | None = None
+    exits: str = ""
+
+
+def decide(ended: Ended, section: JobSection) -> Decided:
+    """Choose the part that decides. A job that was stopped from outside has only that end."""
+    ends = {one.part: one for one in ended.parts}
+    if not ends or ended.stopped not in (None, "timeout"):
+        return Decided(ended)
+    exits = ", ".join(map(_said, ended.parts))
+    before, after, last = ends.get("before"), ends.get("after"), section.after
+    if "main" not in ends and before and section.before and before.exit_code == section.before.skip_exit:
+        return Decided(replace(ended, exit_code=0), exits=f"{exits}: skipped")
+    failed = ended.exit_code != 0 or ended.stopped is not None or ended.error is not None
+    if after is None or last is None or (failed and not last.decides):
+        return Decided(ended, None if "main" in ends else Cause.BEFORE, exits)
+    if failed and after.exit_code == 0:
+        exits = f"{', '.join(map(_said, ended.parts[:-1]))}, masked by after"
+    late = f"`after` ran longer than its timeout of {last.timeout.total_seconds():g} s and was ended"
+    error = late if after.trouble == "timeout" else after.trouble
+    own = after.exit_code == 0 or (last.decides and error is None)
+    return Decided(
+        replace(ended, exit_code=after.exit_code, stopped=None, error=error), None if own else Cause.AFTER, exits
+    )
+
+
+def _said(one: PartEnd) -> str:
+    if one.trouble is None:
+        return f"{one.part} exit {as_in_shells(one.exit_code)}"
+    return f"{one.part} {'timed out' if one.trouble == 'timeout' else 'could not be started'}"

@@ -9,13 +9,12 @@ from concurrent.futures import Executor
 from datetime import UTC, datetime
 from typing import Final, TypeVar
 
-from warrener.errors import Unavailable
-from warrener.performer import Assignment
-from warrener.rules.progress import MOST_WORDS, Reached, plain, reach, read_line
-from warrener.target import JobFile, Recorded
-from warrener.values.sizes import binary_size_text
-
-from .redaction import Redaction
+from warrener.core.errors import Unavailable
+from warrener.core.sizes import binary_size_text
+from warrener.scheduling.progress import MOST_WORDS, Reached, plain, reach, read_line
+from warrener.targets.base import JobFile, Recorded
+from warrener.worker.executor import Assignment
+from warrener_services.job_submission.redaction import Redaction
 
 T = TypeVar("T")
 Tell = Callable[[str], None]

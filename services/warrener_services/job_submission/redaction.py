@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 
-from warrener.values.json_text import Json
+from warrener.core.json_utils import Json
 
 _HIDDEN = "***"
 _LEAST = 8

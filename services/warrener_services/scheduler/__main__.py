@@ -10,23 +10,22 @@ from random import SystemRandom
 
 import structlog
 
-from warrener.broker import Broker
-from warrener.brokers import lent_or_own
-from warrener.clock import Clock, SystemClock
-from warrener.housekeeping.archive import Archive
-from warrener.messages.keys import read_keys
-from warrener.runtime.parts import migrated
-from warrener.runtime.serve import serve_program
-from warrener.runtime.watched import watched
-from warrener.settings import Settings
-from warrener.settings.live import live
-from warrener.store import Incarnation
-from warrener.stores import open_store
-
-from .loop.apart import in_own_process
-from .loop.old_runs import Keeping
-from .loop.service import SchedulerService
-from .tick.terms import Terms
+from warrener.broker.base import Broker
+from warrener.broker.factory import lent_or_own
+from warrener.config.dynamic import live
+from warrener.config.settings import Settings
+from warrener.core.clock import Clock, SystemClock
+from warrener.db.base import Incarnation
+from warrener.db.store import open_store
+from warrener.maintenance.archive import Archive
+from warrener.messages.signing import read_keys
+from warrener.runtime.db_startup import migrated
+from warrener.runtime.service import serve_program
+from warrener.runtime.watchdog import watched
+from warrener_services.scheduler.config import Terms
+from warrener_services.scheduler.loop.planning_process import in_own_process
+from warrener_services.scheduler.loop.retention import Keeping
+from warrener_services.scheduler.loop.service import SchedulerService
 
 log = structlog.get_logger(__name__)
 

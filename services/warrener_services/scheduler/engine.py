@@ -8,54 +8,49 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import TypeVar
 
-from warrener.broker import Delivery, Message
-from warrener.clock import APART
-from warrener.errors import InvalidMessage, in_short
-from warrener.ids import RunId, RunKey, shard_of
+from warrener.broker.base import Delivery, Message
+from warrener.core.clock import APART
+from warrener.core.errors import InvalidMessage, in_short
+from warrener.core.ids import RunId, RunKey, shard_of
+from warrener.core.task_states import HELD, State
+from warrener.db.base import Changes, Transaction
+from warrener.db.rows.tasks import TaskChange, TaskRow
+from warrener.messages.base import Body, decode
+from warrener.messages.control import Members, Wake
 from warrener.messages.heartbeats import MISSED_AFTER, Heartbeat
-from warrener.messages.hints import Members, Wake
-from warrener.messages.logs import Logs
-from warrener.messages.reports import Claims, Reports
+from warrener.messages.reports import Claims, Logs, Reports
 from warrener.messages.submissions import CancelRuns, Submit
-from warrener.messages.wire import Body, decode
-from warrener.states import HELD, State
-from warrener.store import Changes, Transaction
-from warrener.store.tasks import TaskChange, TaskRow
-from warrener_services.scheduler.acts.admission import admit_next
-from warrener_services.scheduler.acts.heartbeats import ask_for_attributes
-from warrener_services.scheduler.tick.admin_files import read_scheduling_file
-
-from .acts.claims import on_claims, settle_early
-from .acts.deliveries import parked, read_new
-from .acts.dispatch.exchange import hear_dispatcher, tell_dispatcher
-from .acts.due import expire_overdue
-from .acts.flow import intents
-from .acts.flow.closing import close
-from .acts.flow.going_on import Reopening
-from .acts.gone_queues import recall
-from .acts.heartbeats import on_heartbeat, on_members
-from .acts.hosts.silence import told_of
-from .acts.large_runs import NewRun
-from .acts.logs import on_logs
-from .acts.parts import write_part
-from .acts.placing.demand import tell
-from .acts.placing.lost_sites import leave_lost_sites
-from .acts.placing.release import release
-from .acts.placing.review import broken_reserves
-from .acts.portions import declare
-from .acts.reports import apply_postponed_reports, dismiss, on_reports
-from .acts.store_news import is_time, lift, look_around, refill, try_again
-from .acts.submissions import on_submit
-from .acts.time.looks import keep_time, stir_schedules
-from .acts.wakeups import heed_wakeups
-from .book.book import Book
-from .book.fleet.fleet import Fleet
-from .book.growths import Growth
-from .book.maps import OpenMap
-from .book.peers import Peers
-from .book.soundness import set_aside, sound
-from .tick.terms import LEASE_MARGIN, Terms
-from .tick.tick import MOST_PLANNING, Tick
+from warrener_services.scheduler.config import LEASE_MARGIN, Terms
+from warrener_services.scheduler.dispatch.demand import tell
+from warrener_services.scheduler.dispatch.dispatcher import release
+from warrener_services.scheduler.dispatch.limits import declare
+from warrener_services.scheduler.dispatch.periodic_checks import broken_reserves
+from warrener_services.scheduler.handlers import commands
+from warrener_services.scheduler.handlers.claims import on_claims, settle_early
+from warrener_services.scheduler.handlers.deliveries import parked, read_new
+from warrener_services.scheduler.handlers.events import hear_dispatcher, heed_wakeups, tell_dispatcher
+from warrener_services.scheduler.handlers.heartbeats import ask_for_attributes, on_heartbeat, on_members
+from warrener_services.scheduler.handlers.polling import is_time, lift, look_around, refill, try_again
+from warrener_services.scheduler.handlers.reports import apply_postponed_reports, dismiss, on_reports
+from warrener_services.scheduler.handlers.submissions import on_submit
+from warrener_services.scheduler.handlers.telemetry import on_logs
+from warrener_services.scheduler.handlers.timers import expire_overdue
+from warrener_services.scheduler.handlers.worker_failures import told_of
+from warrener_services.scheduler.lifecycle.admission import admit_next
+from warrener_services.scheduler.lifecycle.chunked_writes import Reopening, write_part
+from warrener_services.scheduler.lifecycle.expansion import NewRun
+from warrener_services.scheduler.lifecycle.lost_sites import leave_lost_sites
+from warrener_services.scheduler.lifecycle.requeue import recall
+from warrener_services.scheduler.lifecycle.run_completion import close
+from warrener_services.scheduler.schedules.polling import keep_time, stir_schedules
+from warrener_services.scheduler.state.large_runs import Growth
+from warrener_services.scheduler.state.maps import OpenMap
+from warrener_services.scheduler.state.peers import Peers
+from warrener_services.scheduler.state.scheduler_state import Book
+from warrener_services.scheduler.state.validation import set_aside, sound
+from warrener_services.scheduler.state.workers.registry import Fleet
+from warrener_services.scheduler.tick.config_files import read_scheduling_file
+from warrener_services.scheduler.tick.tick import MOST_PLANNING, Tick
 
 T = TypeVar("T")
 
@@ -292,7 +287,7 @@ class Engine:
     def _handle(self, tick: Tick, body: Body) -> None:
         match body:
             case CancelRuns():
-                intents.cancel_runs(tick, body)
+                commands.cancel_runs(tick, body)
             case Wake() if not self.book.epochs.keys().isdisjoint(body.shards):
                 self.book.look_at = tick.now
                 if body.dispatch:

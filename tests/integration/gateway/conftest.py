@@ -8,11 +8,11 @@ from pathlib import Path
 import httpx
 import pytest
 
-from gateways import raw_client, running, settings_at
-from warrener.client.on_asyncio import AsyncClient
-from warrener.settings import Settings
-from warrener.store import Store
-from warrener.stores import open_store
+from tests.support.gateway import raw_client, running, settings_at
+from warrener.client.async_client import AsyncClient
+from warrener.config.settings import Settings
+from warrener.db.base import Store
+from warrener.db.store import open_store
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from collections import defaultdict
 import httpx
 import pytest
 
-from gateways import WORKFLOW
+from tests.support.gateway import WORKFLOW
 from warrener import AsyncClient, Client, ClientClosedError, InvalidWorkflow
 
 

@@ -9,7 +9,7 @@ from datetime import timedelta
 import pytest
 
 from warrener import AsyncClient, NotFound, Refused
-from warrener.store import Store
+from warrener.db.base import Store
 
 
 async def test_an_address_changes_only_by_an_admin_and_its_latest_code(client: AsyncClient, store: Store) -> None:

@@ -12,11 +12,10 @@ import asyncpg
 import pytest
 from sqlalchemy import NullPool, create_engine
 
-from gateways import WORKFLOW
+from tests.support.gateway import WORKFLOW
 from warrener import AsyncClient, Refused, Submissions, Unavailable
-from warrener.messages.keys import make_keys, read_submit_key
-from warrener.relay.delivery import Relayed, deliver
-from warrener.relay.table import SubmissionTable
+from warrener.messages.signing import make_keys, read_submit_key
+from warrener.relay.delivery import Relayed, SubmissionTable, deliver
 
 
 @pytest.fixture

@@ -8,11 +8,11 @@ import json
 import httpx
 import pytest
 
-from databases import NOW, run_row, task_row
-from gateways import WORKFLOW, set_state
-from warrener.client.on_asyncio import AsyncClient
-from warrener.states import State
-from warrener.store import Changes, Store
+from tests.support.databases import NOW, run_row, task_row
+from tests.support.gateway import WORKFLOW, set_state
+from warrener.client.async_client import AsyncClient
+from warrener.core.task_states import State
+from warrener.db.base import Changes, Store
 
 
 async def test_a_wait_for_results_ends_with_the_first_of_many_runs(

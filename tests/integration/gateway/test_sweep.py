@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from gateways import WORKFLOW
-from warrener.client.on_asyncio import AsyncClient
-from warrener.client.views.runs import RunAsked
-from warrener.errors import Refused
-from warrener.settings import Settings
-from warrener.workflows.definition import Definition
-from warrener_services.cli.runs import sweep
-from warrener_services.cli.runs.sweep import Sweep
+from tests.support.gateway import WORKFLOW
+from warrener.api.runs import RunAsked
+from warrener.client.async_client import AsyncClient
+from warrener.config.settings import Settings
+from warrener.core.errors import Refused
+from warrener.workflow.planning.definition import Definition
+from warrener_services.cli import sweep
+from warrener_services.cli.sweep import Sweep
 
 DEFINITION = Definition.parse({**WORKFLOW, "params": {"day": "monday", "n": {"type": "integer", "min": 1}}})
 

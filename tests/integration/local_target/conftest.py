@@ -1,4 +1,4 @@
-"""This host as a target, and jobs for it. What every target promises is tried in `tests/contracts/target/`."""
+"""This host as a target, and jobs for it. What every target promises is tried in `tests/contract/targets/`."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from attempts import ENV, end_all
-from warrener.target import Job
+from tests.support.attempts import ENV, end_all
+from warrener.targets.base import Job
 from warrener.targets.local import LocalTarget
 
 

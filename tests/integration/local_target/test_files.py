@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from attempts import (
+from tests.support.attempts import (
     REF,
     carrying,
     command_of,
@@ -20,9 +20,9 @@ from attempts import (
     start,
     text_of,
 )
-from waiting import until
-from warrener.ids import AttemptRef
-from warrener.target import Lost
+from tests.support.waiting import until
+from warrener.core.ids import AttemptRef
+from warrener.targets.base import Lost
 from warrener.targets.local import LocalTarget
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from pathlib import Path
 
-from attempts import (
+from tests.support.attempts import (
     ENV,
     REF,
     alive,
@@ -19,10 +19,10 @@ from attempts import (
     start,
     text_of,
 )
-from waiting import until
-from warrener.ids import AttemptRef
-from warrener.target import Job, Seen
-from warrener.targets import attempt_folder, local
+from tests.support.waiting import until
+from warrener.core.ids import AttemptRef
+from warrener.targets import attempt_dir, local
+from warrener.targets.base import Job, Seen
 from warrener.targets.local import LocalTarget
 
 
@@ -54,7 +54,7 @@ class TestEnds:
 class TestLooks:
     async def test_while_it_is_still_finding_out_how_another_ended(self, target, job, monkeypatch):
         """A job may leave so much behind that clearing it away takes long."""
-        settle, cleared, slow = attempt_folder.settle, threading.Event(), AttemptRef(REF.run, 0, 1)
+        settle, cleared, slow = attempt_dir.settle, threading.Event(), AttemptRef(REF.run, 0, 1)
 
         def settled(folder, process):
             if folder == target.folder_of(slow):

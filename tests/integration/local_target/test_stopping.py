@@ -6,9 +6,21 @@ import os
 import signal
 from pathlib import Path
 
-from attempts import alive, carrying, command_of, end_of, is_lost, output_file, python, runner_of, shell, start, text_of
-from waiting import until
-from warrener.target import Lost
+from tests.support.attempts import (
+    alive,
+    carrying,
+    command_of,
+    end_of,
+    is_lost,
+    output_file,
+    python,
+    runner_of,
+    shell,
+    start,
+    text_of,
+)
+from tests.support.waiting import until
+from warrener.targets.base import Lost
 from warrener.targets.local import LocalTarget
 
 

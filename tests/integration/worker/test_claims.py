@@ -4,15 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from owner import (
-    SITE,
-    Life,
-    Scripted,
-    an_owner,
-    granted,
-    now_s,
-    virtual,
-)
+from tests.support.worker_harness import SITE, Life, Scripted, an_owner, granted, now_s, virtual
 from warrener.messages.reports import Claims, Outcome, Reports
 
 

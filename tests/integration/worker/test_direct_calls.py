@@ -6,12 +6,12 @@ import asyncio
 from contextlib import suppress
 from datetime import timedelta
 
-from owner import EPOCH, SITE, Life, Scripted, an_owner, for_ever, now_s, virtual
-from warrener.errors import Cause
-from warrener.kinds import Kind
+from tests.support.worker_harness import EPOCH, SITE, Life, Scripted, an_owner, for_ever, now_s, virtual
+from warrener.core.errors import Cause
+from warrener.core.json_utils import Json
+from warrener.core.kinds import Kind
 from warrener.messages.reports import Outcome, Reports
-from warrener.performer import Assignment
-from warrener.values.json_text import Json
+from warrener.worker.executor import Assignment
 
 
 @virtual

@@ -6,21 +6,11 @@ import asyncio
 import functools
 from contextlib import suppress
 
-from owner import (
-    SITE,
-    Life,
-    LoopClock,
-    Scripted,
-    an_owner,
-    for_ever,
-    granted,
-    now_s,
-    virtual,
-)
+from tests.support.worker_harness import SITE, Life, LoopClock, Scripted, an_owner, for_ever, granted, now_s, virtual
 from warrener.messages.reports import Outcome, Reports
 from warrener.messages.usage import Progress
-from warrener.performer import Assignment
-from warrener.rules.progress import reach
+from warrener.scheduling.progress import reach
+from warrener.worker.executor import Assignment
 
 
 @virtual

@@ -5,12 +5,11 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from owner import SITE, Life, Owner, Scripted, an_owner, granted, virtual
-from waiting import until
-from warrener.kinds import Kind
-from warrener.messages.logs import Logs
-from warrener.messages.reports import Reports
-from warrener.performer import Assignment
+from tests.support.waiting import until
+from tests.support.worker_harness import SITE, Life, Owner, Scripted, an_owner, granted, virtual
+from warrener.core.kinds import Kind
+from warrener.messages.reports import Logs, Reports
+from warrener.worker.executor import Assignment
 
 
 async def chat(assignment: Assignment) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from warrener.environments.interpreter import Interpreter
 from warrener.environments.venv import digest_of
-from warrener.workflows.sections import EnvSection
+from warrener.workflow.spec.kinds import EnvSection
 
 PYTHON = Interpreter("/usr/bin/python3.11", "3.11.2", '{"libc": "glibc 2.36"}', has_ensurepip=True)
 NEWER = Interpreter("/usr/bin/python3.11", "3.11.3", '{"libc": "glibc 2.37"}', has_ensurepip=True)

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from rig import SHARDS, Rig
-from warrener_services.gateway.gateway import Gateway
+from tests.support.scheduler_harness import SHARDS, Rig
+from warrener_services.gateway.context import Gateway
 
 
 @pytest.fixture

@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from warrener.errors import Cause, TaskFailed
-from warrener.files.site import Site
-from warrener.ids import BootId
-from warrener.kinds import Kind
-from warrener.messages.orders import Order
-from warrener.performer import Assignment
-from warrener.worker.performing import unheard
-from warrener.workflows.sections import JobSection
+from warrener.core.errors import Cause, TaskFailed
+from warrener.core.ids import BootId
+from warrener.core.kinds import Kind
+from warrener.fs.site import Site
+from warrener.messages.dispatches import Order
+from warrener.worker.attempt_runner import unheard
+from warrener.worker.executor import Assignment
+from warrener.workflow.spec.kinds import JobSection
 from warrener_services.job_submission.launch import clean_surroundings, make_job
 
 BASE = {"PATH": "/usr/bin", "LANG": "C.UTF-8"}

@@ -6,11 +6,11 @@ import os
 
 import pytest
 
-from warrener.errors import Cause, TaskFailed
-from warrener.kinds import MAX_OUTPUT_BYTES
-from warrener.target import Ended, Lost
-from warrener.targets import attempt_folder
-from warrener.targets.record import RecordReader
+from warrener.core.errors import Cause, TaskFailed
+from warrener.core.kinds import MAX_OUTPUT_BYTES
+from warrener.targets import attempt_dir
+from warrener.targets.base import Ended, Lost
+from warrener.targets.output_reader import RecordReader
 from warrener_services.job_submission.outcome import output_of
 from warrener_services.job_submission.redaction import Redaction
 
@@ -18,7 +18,7 @@ NOTHING_SECRET = Redaction([])
 
 
 def output_file(folder):
-    file = attempt_folder.output_of(folder / "attempts/a")
+    file = attempt_dir.output_of(folder / "attempts/a")
     file.parent.mkdir(parents=True, exist_ok=True)
     return file
 

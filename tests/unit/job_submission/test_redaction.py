@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.errors import Cause, TaskFailed
-from warrener.files.secrets import fetch
+from warrener.core.errors import Cause, TaskFailed
+from warrener.fs.secrets import fetch
 from warrener_services.job_submission.redaction import RedactedText, Redaction
 
 

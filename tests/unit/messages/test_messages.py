@@ -10,18 +10,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rig import Hand, Rig, call, job
-from warrener import lanes
-from warrener.errors import InvalidMessage
-from warrener.kinds import Kind
-from warrener.messages.kinds import KINDS
-from warrener.messages.logs import LogChunk, Logs
-from warrener.messages.orders import Order, Orders
-from warrener.messages.reports import Claims
+from tests.support.scheduler_harness import Hand, Rig, call, job
+from warrener.core import task_queues
+from warrener.core.errors import InvalidMessage
+from warrener.core.field_types import EARLIEST, LATEST
+from warrener.core.kinds import Kind
+from warrener.messages.base import Body, decode, encode
+from warrener.messages.dispatches import Order, Orders
+from warrener.messages.registry import KINDS
+from warrener.messages.reports import Claims, LogChunk, Logs
 from warrener.messages.submissions import Submit
-from warrener.messages.wire import Body, decode, encode
-from warrener.values.instants import EARLIEST, LATEST
-from warrener_services.scheduler.acts.placing.parcels import write_orders
+from warrener_services.scheduler.dispatch.batches import write_orders
 from warrener_services.scheduler.tick.tick import Tick
 
 RUN_IDS = st.text("0123456789abcdefghjkmnpqrstvwxyz", min_size=16, max_size=16)
@@ -260,7 +259,7 @@ def test_orders_written_by_hand_are_the_same(rig: Rig) -> None:
 
     rows[0].project = "flora"
     claimed, direct = rig.do(write)
-    tokens = [rig.terms.keys.claims.direct_token(row.attempt_ref, lanes.app_of(row.lane) or "") for row in rows]
+    tokens = [rig.terms.keys.claims.direct_token(row.attempt_ref, task_queues.app_of(row.lane) or "") for row in rows]
     expected = [
         Order(
             run=row.run, n=row.n, attempt=1, task_name=row.name, workflow="w", task_kind=row.kind,

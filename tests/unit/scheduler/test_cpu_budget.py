@@ -16,23 +16,23 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from mill import Mill
-from rig import accept, at_once, call
-from warrener.cpu import CpuLimit
-from warrener.errors import InvalidWorkflow
-from warrener.ids import RunId
-from warrener.messages.hints import Wake
+from tests.support.events_harness import Mill
+from tests.support.scheduler_harness import accept, at_once, call
+from warrener.core.cpu_limit import CpuLimit
+from warrener.core.errors import InvalidWorkflow
+from warrener.core.ids import RunId
+from warrener.core.run_states import FINAL, RunState
+from warrener.db.base import Changes
+from warrener.db.rows.commands import Wish
+from warrener.messages.control import Wake
 from warrener.messages.submissions import RunRequest, Submit
-from warrener.runs import FINAL, RunState
-from warrener.store import Changes
-from warrener.store.intents import Wish
-from warrener.workflows.definition import Definition
-from warrener.workflows.templates.filters import FILTERS, Budget, Effort, TemplateProblem
-from warrener.workflows.templates.templates import compile_expression
-from warrener_services.gateway import accepting
-from warrener_services.gateway.callers import HOLDER
-from warrener_services.scheduler.acts import store_news, wakeups
-from warrener_services.scheduler.acts.time import schedules
+from warrener.workflow.planning.definition import Definition
+from warrener.workflow.templates.compiler import compile_expression
+from warrener.workflow.templates.filters import FILTERS, Budget, Effort, TemplateProblem
+from warrener_services.gateway.middleware.auth import HOLDER
+from warrener_services.gateway.submissions import admission
+from warrener_services.scheduler.handlers import events, polling
+from warrener_services.scheduler.schedules import polling as schedules
 
 SLOW = "{{ 'x' | upper }}"
 SWITCH = {"switch": {"on": "1", "cases": {"1": "a"}}}
@@ -84,7 +84,7 @@ class Harness(Mill):
 def harness(monkeypatch: pytest.MonkeyPatch) -> Harness:
     found = Harness()
     monkeypatch.setitem(FILTERS, "upper", replace(FILTERS["upper"], compute=found.upper))
-    monkeypatch.setattr(store_news, "_LIMIT", 20)  # so that a short backlog fills a page of the query
+    monkeypatch.setattr(polling, "_LIMIT", 20)  # so that a short backlog fills a page of the query
     return found
 
 
@@ -261,7 +261,7 @@ def test_the_waits_of_many_runs_of_one_owner_do_not_delay_another_owner(harness:
 def test_a_backlog_of_ended_waits_does_not_delay_another_owner(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(wakeups, "_AT_ONCE", 10)
+    monkeypatch.setattr(events, "_AT_ONCE", 10)
     harness.begin({f"t{n}": call(args={"x": SLOW + "{{ awaited[0] }}"}, awaits=[{"event": "e"}]) for n in range(60)})
     harness.client.signal("e", {})
     harness.cost_s = 0.1
@@ -358,11 +358,11 @@ def test_the_gateway_moves_an_expensive_check_off_its_event_loop(
         return function(*arguments)
 
     monkeypatch.setattr(asyncio, "to_thread", to_thread)
-    monkeypatch.setattr(accepting, "_check_apart", apart)
+    monkeypatch.setattr(admission, "_check_apart", apart)
     workflow = {"workflow": "w", "tasks": {"a": call(args={"x": "{{ run.id | upper }}"})}}
     harness.cost_s = 0.01
     asyncio.run(
-        accepting.checked(
+        admission.checked(
             harness.gateway, HOLDER, json.dumps({"workflow": workflow, "runs": [{}] * templates}).encode()
         )
     )

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from rig import Hand, Rig, call, job
-from warrener.errors import Fenced
+from tests.support.scheduler_harness import Hand, Rig, call, job
+from warrener.core.errors import Fenced
+from warrener.core.run_states import RunState
+from warrener.core.task_states import State
 from warrener.messages.submissions import RunRequest
-from warrener.runs import RunState
-from warrener.states import State
 
 
 def test_a_fenced_engine_writes_nothing(rig: Rig, caller: Hand) -> None:

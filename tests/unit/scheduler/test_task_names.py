@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rig import Hand, Rig, begin, finish
+from tests.support.scheduler_harness import Hand, Rig, begin, finish
 from warrener import Workflow
 
 

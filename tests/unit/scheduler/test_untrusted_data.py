@@ -8,14 +8,14 @@ from typing import Any
 
 import pytest
 
-from mill import Mill
-from rig import call, jobber
-from warrener.errors import InvalidWorkflow, Refused
-from warrener.housekeeping.archive import verified
-from warrener.ids import RunId, shard_of
-from warrener.messages.orders import Order
-from warrener.runs import RunState
-from warrener.workflows.definition import Definition
+from tests.support.events_harness import Mill
+from tests.support.scheduler_harness import call, jobber
+from warrener.core.errors import InvalidWorkflow, Refused
+from warrener.core.ids import RunId, shard_of
+from warrener.core.run_states import RunState
+from warrener.maintenance.archive import verified
+from warrener.messages.dispatches import Order
+from warrener.workflow.planning.definition import Definition
 
 DB = "secret://db"
 TEXT, SECRET = {"p": {"type": "string"}}, {"p": {"type": "secret"}}

@@ -12,17 +12,17 @@ from unittest.mock import patch
 
 import pytest
 
-from owner import virtual
-from warrener.ids import RunId, TaskRef
-from warrener.target import Ended, Lost
-from warrener.targets.batch.bad_nodes import BadNodes
-from warrener.targets.batch.budget import HALVED_S, Sparing
-from warrener.targets.batch.folders import Attempt, BatchFolders, KeptBatch
+from tests.support.worker_harness import virtual
+from warrener.core.ids import RunId, TaskRef
+from warrener.targets.base import Ended, Lost
+from warrener.targets.batch.base import Answer, Batch, BatchMember, Doubt, Question, Wait
+from warrener.targets.batch.command_runner import HALVED_S, Sparing
 from warrener.targets.batch.queue import BatchQueue
-from warrener.targets.batch.signs import keep_verdict, read_signs
-from warrener.targets.batch.submitting import AS_USUAL, Present, Submitter
-from warrener.targets.batch.system import Answer, Batch, BatchMember, Doubt, Question, Wait
-from warrener.targets.batch.systems.slurm import Slurm
+from warrener.targets.batch.slurm import Slurm
+from warrener.targets.batch.starter import BadNodes
+from warrener.targets.batch.status_files import keep_verdict, read_signs
+from warrener.targets.batch.store import Attempt, BatchFolders, KeptBatch
+from warrener.targets.batch.submitter import AS_USUAL, Present, Submitter
 
 HEADER = "JOBID|STATE|REASON|NODELIST|NAME\n"
 

@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from warrener.errors import Cause, TaskFailed
-from warrener.targets.job_files import write_files
+from warrener.core.errors import Cause, TaskFailed
+from warrener.targets.attempt_dir import write_files
 
 
 class TestFiles:

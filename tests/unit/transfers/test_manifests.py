@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 import pytest
 
-from warrener.errors import Cause, TaskFailed
-from warrener.transfers.manifests import DEEPEST, MOST_NAMES, FolderEntry, folder_of, joined, listed
+from warrener.core.errors import Cause, TaskFailed
+from warrener.transfers.directories import DEEPEST, MOST_NAMES, FolderEntry, folder_of, joined, listed
 
 TREE = {
     "": [

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from warrener.errors import Cause, TaskFailed
+from warrener.core.errors import Cause, TaskFailed
 from warrener.transfers.paths import below, open_folder, open_source, within
 
 NAMES = st.sampled_from(["a", "b", ".", "..", "", "link", "up", "file", "…", "a b", "%2e%2e", "\0", "~"])

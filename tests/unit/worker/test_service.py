@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from owner import Life, Owner, Scripted, for_ever, in_virtual_time
-from warrener.files.site import Site
-from warrener.kinds import Kind
+from tests.support.worker_harness import Life, Owner, Scripted, for_ever, in_virtual_time
+from warrener.core.kinds import Kind
+from warrener.fs.site import Site
 from warrener.messages import topology
 
 SITE = Site("s1", Path("/proc/nonexistent"))

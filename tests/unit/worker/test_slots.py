@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any, cast
 
-from owner import Owner
-from warrener.kinds import Kind
-from warrener.worker.attempt import Bundle
+from tests.support.worker_harness import Owner
+from warrener.core.kinds import Kind
+from warrener.worker.models import Bundle
 from warrener.worker.slots import Slots
 
 

@@ -13,11 +13,11 @@ from itertools import islice
 
 import structlog
 
-from warrener.target import CannotTell
-from warrener.targets.batch.folders import MAX_REMEMBERED_IDS
-from warrener.targets.batch.reach import Reach
-from warrener.targets.batch.submitting import BatchPatience
-from warrener.targets.batch.system import PENDING, BatchMember, BatchSystem, Row
+from warrener.targets.base import CannotTell
+from warrener.targets.batch.base import PENDING, BatchMember, BatchSystem, Row
+from warrener.targets.batch.command_runner import Reach
+from warrener.targets.batch.store import MAX_REMEMBERED_IDS
+from warrener.targets.batch.submitter import BatchPatience
 
 log = structlog.get_logger(__name__)
 

@@ -20,21 +20,20 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Literal
 
-from warrener.errors import Fenced, TaskFailed
-from warrener.files.trees import is_full
-from warrener.ids import AttemptRef
-from warrener.target import FULL, Ended, Job, Postponed, Recorded, Started, State
-from warrener.targets import attempt_folder as disk
-from warrener.targets.batch.budget import Sparing
-from warrener.targets.batch.folders import BatchFolders
-from warrener.targets.batch.looking import Known, Looker
+from warrener.core.errors import Fenced, TaskFailed
+from warrener.core.ids import AttemptRef
+from warrener.fs.job_files import is_full
+from warrener.targets import attempt_dir as disk
+from warrener.targets.base import FULL, Ended, Job, Postponed, Recorded, Started, State
+from warrener.targets.batch.base import BatchSystem, Row
+from warrener.targets.batch.command_runner import Reach, Sparing
+from warrener.targets.batch.poller import Known, Looker
 from warrener.targets.batch.queue import BatchQueue, pending
-from warrener.targets.batch.reach import Reach
-from warrener.targets.batch.starting import BatchStarter
-from warrener.targets.batch.submitting import AS_USUAL, BatchPatience, Submitter
-from warrener.targets.batch.system import BatchSystem, Row
-from warrener.targets.keepers import AGAIN_S, KeeperFolder
-from warrener.targets.record import RecordReader
+from warrener.targets.batch.starter import BatchStarter
+from warrener.targets.batch.store import BatchFolders
+from warrener.targets.batch.submitter import AS_USUAL, BatchPatience, Submitter
+from warrener.targets.failover import AGAIN_S, KeeperFolder
+from warrener.targets.output_reader import RecordReader
 
 HEEDS_S = 5.0
 """How often a runner on a node looks whether its job is to end."""

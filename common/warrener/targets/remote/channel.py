@@ -11,10 +11,10 @@ from typing import Any, Protocol
 
 import structlog
 
-from warrener.errors import Cause, Fenced, TaskFailed, Unavailable, in_short
-from warrener.target import NoRoom
-from warrener.targets.remote import wire
-from warrener.targets.remote.packing import packed
+from warrener.core.errors import Cause, Fenced, TaskFailed, Unavailable, in_short
+from warrener.targets.base import NoRoom
+from warrener.targets.remote import codec
+from warrener.targets.remote.bootstrap import packed
 
 log = structlog.get_logger(__name__)
 
@@ -96,14 +96,14 @@ class Channel:
         number = next(self._numbers)
         answered = self._asked[number] = asyncio.get_running_loop().create_future()
         try:
-            self._questions.write(wire.frame({"id": number, "do": do, "with": said}))
+            self._questions.write(codec.frame({"id": number, "do": do, "with": said}))
             answer = await answered
         except OSError as error:
             raise Cut("the channel is cut") from error
         except asyncio.CancelledError:
             if do == "look":  # it would go on there, and take the news that the next one waits for; changes do go on
                 with suppress(OSError):
-                    self._questions.write(wire.frame({"id": number}))
+                    self._questions.write(codec.frame({"id": number}))
             raise
         finally:
             self._asked.pop(number, None)
@@ -128,15 +128,15 @@ class Channel:
 
     async def _word(self) -> str:
         """Return the next word of the other side, behind whatever its host says to everybody."""
-        self.noise_bytes += len(await self._answers.readuntil(wire.MARK)) - len(wire.MARK)
+        self.noise_bytes += len(await self._answers.readuntil(codec.MARK)) - len(codec.MARK)
         return (await self._answers.readuntil(b"\n")).decode(errors="replace").strip()
 
     async def _read(self) -> None:
         """Take the answers until the channel is cut, in whatever way that shows."""
         try:
             while True:
-                (length,) = wire.LENGTH.unpack(await self._answers.readexactly(wire.LENGTH.size))
-                if length > wire.MOST_BYTES:
+                (length,) = codec.LENGTH.unpack(await self._answers.readexactly(codec.LENGTH.size))
+                if length > codec.MOST_BYTES:
                     break
                 self._hand_on(json.loads(await self._answers.readexactly(length)))
         except Exception as error:  # noqa: BLE001 - each way to a host has errors of its own

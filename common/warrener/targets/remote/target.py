@@ -20,10 +20,10 @@ from weakref import WeakValueDictionary
 import structlog
 from pydantic import TypeAdapter
 
-from warrener.errors import Fenced, TaskFailed, Unavailable
-from warrener.ids import AttemptRef
-from warrener.patience import Pauses
-from warrener.target import (
+from warrener.core.backoff import Pauses
+from warrener.core.errors import Fenced, TaskFailed, Unavailable
+from warrener.core.ids import AttemptRef
+from warrener.targets.base import (
     CannotTell,
     Ended,
     Job,
@@ -38,7 +38,7 @@ from warrener.target import (
     State,
     Words,
 )
-from warrener.targets.remote import wire
+from warrener.targets.remote import codec
 from warrener.targets.remote.channel import Channel, Connect, Nonsense, understood
 
 log = structlog.get_logger(__name__)
@@ -97,7 +97,7 @@ class RemoteTarget:
             await self._connected()
         except Unavailable as error:
             return OutOfReach(str(error), _AGAIN_S)
-        said = {"ref": ref, "job": wire.written_job(job), "note": note}
+        said = {"ref": ref, "job": codec.written_job(job), "note": note}
         postponed = await self._ask("start", **said)
         if postponed is None and job.secrets:
             self._with_secrets[ref] = said
@@ -128,7 +128,7 @@ class RemoteTarget:
         size = 0
         while some := await self._ask("found", after=found[-1].ref.file_name if found else ""):
             with understood():
-                found += [Started(wire.read_ref(ref), str(note)) for ref, note in some]
+                found += [Started(codec.read_ref(ref), str(note)) for ref, note in some]
                 size += sum(_OF_A_JOB + len(note) for _, note in some)
             if size > _MOST_FOUND:
                 raise OSError("the host of the jobs tells of more jobs than a worker can have")

@@ -19,21 +19,17 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from warrener.closing import Closing
-from warrener.errors import Cause, TaskFailed, Unavailable, in_short, plain_words
-from warrener.files.site import Site
-from warrener.ssh.hosts import SshHosts
-from warrener.transfer import Along, CutOff, Manifest, Source, Transferred, unseen
-from warrener.transfers.arrival import receive
-from warrener.transfers.file import in_run
-from warrener.transfers.local import opened
-from warrener.transfers.manifests import FolderEntry, Kind, folder_of, listed
-from warrener.transfers.room import no_room
-from warrener.transfers.sftp.arrival import SftpArrival, lasts
-from warrener.transfers.sftp.direct import DirectCopies
-from warrener.transfers.sftp.file import SftpFile, cuts
-from warrener.transfers.sftp.places import SftpPlace, SftpRoot, find, is_below
-from warrener.transfers.sftp.programs import far_sums, far_sync
+from warrener.core.closeable import Closing
+from warrener.core.errors import Cause, TaskFailed, Unavailable, in_short, plain_words
+from warrener.fs.site import Site
+from warrener.ssh.connections import SshHosts
+from warrener.transfers.base import Along, CutOff, Manifest, Source, Transferred, unseen
+from warrener.transfers.directories import FolderEntry, Kind, folder_of, listed
+from warrener.transfers.local import in_run, opened
+from warrener.transfers.receiver import no_room, receive
+from warrener.transfers.sftp.direct_copy import DirectCopies
+from warrener.transfers.sftp.files import SftpArrival, SftpFile, cuts, far_sums, far_sync, lasts
+from warrener.transfers.sftp.locations import SftpPlace, SftpRoot, find, is_below
 
 if TYPE_CHECKING:
     import asyncssh

@@ -29,22 +29,22 @@ from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 import structlog
 
-from warrener.broker import Broker
-from warrener.errors import Cause, InvalidSettings, TaskFailed
-from warrener.ids import is_name
-from warrener.kinds import REGISTERED, Kind
-from warrener.performer import Assignment, Stoppable
-from warrener.settings import Settings
-from warrener.values.json_text import Json
-from warrener.worker.endings import told
-from warrener.worker.functions import made
-from warrener.worker.functions.call_log import kept_as_logs, printing
-from warrener.worker.functions.call_loops import CallLoops, Ended
-from warrener.worker.functions.processes import CallProcesses, CannotLoad, ProcessDied
-from warrener.worker.functions.threads import OwnLoop, in_thread
+from warrener.broker.base import Broker
+from warrener.config.settings import Settings
+from warrener.core.errors import Cause, InvalidSettings, TaskFailed
+from warrener.core.ids import is_name
+from warrener.core.json_utils import Json
+from warrener.core.kinds import REGISTERED, Kind
+from warrener.worker.executor import Assignment, Stoppable
+from warrener.worker.functions import process_state
+from warrener.worker.functions.event_loops import CallLoops, Ended
+from warrener.worker.functions.log_capture import kept_as_logs, printing
+from warrener.worker.functions.process_pool import CallProcesses, CannotLoad, ProcessDied
+from warrener.worker.functions.thread_pool import OwnLoop, in_thread
+from warrener.worker.results import told
 
 if TYPE_CHECKING:
-    from warrener.worker.several import Several
+    from warrener.worker.multi_kind import Several
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -121,7 +121,7 @@ class Worker:
         maker = inspect.currentframe()
         self.module: str = maker.f_back.f_globals.get("__name__", "") if maker and maker.f_back else ""
         """The module that made it: another process imports this to have its functions."""
-        made.workers[app] = self
+        process_state.workers[app] = self
         self.functions: dict[str, Function] = {}
         """By their full name, `app.function`."""
 
@@ -162,9 +162,9 @@ class Worker:
 
     def run(self) -> None:
         """Serve until SIGTERM or Ctrl-C, on the broker of `WARRENER_BROKER`; ends the process with its exit code."""
-        if made.is_apart:
+        if process_state.is_apart:
             sys.exit()
-        from warrener.runtime.serve import serve_program
+        from warrener.runtime.service import serve_program
 
         sys.exit(serve_program(self.serve, name=f"worker {self.app}", prepared=self._of_a_fleet))
 
@@ -180,8 +180,8 @@ class Worker:
 
     async def serve(self, settings: Settings, broker: Broker | None = None, several: Several | None = None) -> None:
         """Serve until cancelled, on this broker or that of the settings; as one of `several` it shares their slots."""
-        from warrener.worker.functions.threads import CallThreads
-        from warrener.worker.program import run_worker
+        from warrener.worker.functions.thread_pool import CallThreads
+        from warrener.worker.startup import run_worker
 
         threads = CallThreads(settings.slots)
         performer = CallPerformer(self, threads)

@@ -13,7 +13,7 @@ from importlib.metadata import version
 from pathlib import Path
 
 from warrener.messages.heartbeats import Attributes
-from warrener.worker.host.cached import disk_mib
+from warrener.worker.host.site_inventory import disk_mib
 
 _NVIDIA = Path("/proc/driver/nvidia/gpus")
 _MOST_SOFTWARE = 500

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
 
-from warrener.settings import Settings
+from warrener.config.settings import Settings
 
 
 class Condition(StrEnum):

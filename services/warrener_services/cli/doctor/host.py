@@ -1,4 +1,7 @@
-"""This host: room and rights in its folders, the keys, and programs that others need."""
+"""This host: room and rights in its folders, the keys, and programs that others need.
+
+The room that runs and environments take at this host's site, and the time that they stay.
+"""
 
 from __future__ import annotations
 
@@ -13,12 +16,14 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from warrener.errors import InvalidSettings
-from warrener.messages.keys import read_keys, read_submit_key, read_verifier
-from warrener.settings import Settings
-from warrener.targets.control_groups import ControlGroups, find_groups
-
-from .findings import Finding, Look, fault, unused, warning, well
+from warrener.config.settings import Settings
+from warrener.core.errors import InvalidSettings
+from warrener.core.sizes import size_text
+from warrener.fs.removal import Measured, measure
+from warrener.maintenance.site_cleanup import Stopped
+from warrener.messages.signing import read_keys, read_submit_key, read_verifier
+from warrener.targets.cgroups import ControlGroups, find_groups
+from warrener_services.cli.doctor.findings import Finding, Look, fault, unused, warning, well
 
 _FULL_BYTES = 100 * 1024**2
 _SHORT_BYTES = 1024**3
@@ -252,3 +257,38 @@ def judge_groups(groups: ControlGroups | None) -> Finding:
     held, counted = ("memory and cores", "`gpus`") if "cpu" in groups.folders else ("memory", "`cpus` and `gpus`")
     says = f"control groups (version {groups.version}) hold jobs to their {held}, and `disk` bounds each file"
     return well("resources", f"{says}; counted, but not enforced: {counted}")
+
+
+_MEASURED_FOR_S = 2.0
+
+
+async def look(settings: Settings) -> list[Finding]:
+    """Look at the folders that grow."""
+    root = settings.site_folder
+    if not root.is_dir():
+        return [unused("site's use", f"no worker has been at {root} yet")]
+    taken = f"{_taken(root, 'runs', 'run')}, {_taken(root, 'envs', 'environment')}"
+    return [well("site's use", f"{taken}; {_kept(settings)}")]
+
+
+def _taken(root: Path, folder: str, what: str) -> str:
+    """Measure a folder, for two seconds at most."""
+    until_s, taken = time.monotonic() + _MEASURED_FOR_S, Measured()
+
+    def step() -> None:
+        if time.monotonic() > until_s:
+            raise Stopped
+
+    try:
+        number = sum(not path.name.startswith(".") for path in (root / folder).iterdir())
+        measure(root, folder, taken, step)
+    except FileNotFoundError:
+        number = 0
+    except Stopped:
+        return f"more than {size_text(taken.size_bytes)} in {number:,} {what}s"
+    return f"{size_text(taken.size_bytes)} in {number:,} {what}{'s' * (number != 1)}"
+
+
+def _kept(settings: Settings) -> str:
+    when = settings.keep_folders or "30 days, once the disk is nearly full"
+    return f"unneeded folders go after {when} (WARRENER_KEEP_FOLDERS, unless `warrener config list` has it)"

@@ -8,20 +8,19 @@ from typing import Annotated
 
 from fastapi import APIRouter, Path
 
-from warrener.client.views.fleet import DrainAsked, DrainView
-from warrener.errors import InvalidWorkflow, NotFound
-from warrener.ids import is_name
-from warrener.kinds import WITHOUT_WORKERS, Kind
-from warrener.lanes import HERE
-from warrener.rules.limits import NAME, bound_of
-from warrener.store.limits import bounds_in
-from warrener.store.restraints import OF_WORKERS, Drain, Drained
-from warrener.values.problems import meant, printable
-from warrener_services.gateway.gateway import HEEDED_WITHIN_S, Gateway
-from warrener_services.gateway.shown.found import shown
-from warrener_services.gateway.shown.worker_states import drain_view, names_of, open_drains
-
-from .given import TheGateway
+from warrener.api.admin import DrainAsked, DrainView
+from warrener.core.errors import InvalidWorkflow, NotFound
+from warrener.core.ids import is_name
+from warrener.core.kinds import WITHOUT_WORKERS, Kind
+from warrener.core.task_queues import HERE
+from warrener.core.validation import meant, printable
+from warrener.db.rows.host_restrictions import OF_WORKERS, Drain, Drained
+from warrener.db.rows.limits import bounds_in
+from warrener.scheduling.limits import NAME, bound_of
+from warrener_services.gateway.context import HEEDED_WITHIN_S, Gateway
+from warrener_services.gateway.queries.runs import shown
+from warrener_services.gateway.queries.workers import drain_view, names_of, open_drains
+from warrener_services.gateway.routes.dependencies import TheGateway
 
 router = APIRouter(prefix="/drains", tags=["deployment"])
 

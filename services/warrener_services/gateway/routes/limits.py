@@ -7,17 +7,16 @@ from typing import Annotated
 
 from fastapi import APIRouter, Path
 
-from warrener.client.views.fleet import HoldAsked, HoldView, LimitAsked, LimitDetail, LimitView
-from warrener.errors import Conflict, InvalidWorkflow, NotFound
-from warrener.rules.limits import FAMILY, LARGEST, NAME, QUOTA, StartRate, bound_of, read_rate
-from warrener.store import Transaction
-from warrener.store.limits import Hold, LimitRow, bounds_in
-from warrener.values.problems import meant, printable
-from warrener_services.gateway.gateway import Gateway
-from warrener_services.gateway.shown.limits import hold_views, limit_detail, limit_views
-from warrener_services.gateway.shown.wording import listed
-
-from .given import TheGateway
+from warrener.api.admin import HoldAsked, HoldView, LimitAsked, LimitDetail, LimitView
+from warrener.core.errors import Conflict, InvalidWorkflow, NotFound
+from warrener.core.validation import meant, printable
+from warrener.db.base import Transaction
+from warrener.db.rows.limits import Hold, LimitRow, bounds_in
+from warrener.scheduling.limits import FAMILY, LARGEST, NAME, QUOTA, StartRate, bound_of, read_rate
+from warrener_services.gateway.context import Gateway
+from warrener_services.gateway.explain.formatting import listed
+from warrener_services.gateway.queries.limits import hold_views, limit_detail, limit_views
+from warrener_services.gateway.routes.dependencies import TheGateway
 
 router = APIRouter(prefix="/limits", tags=["deployment"])
 

@@ -10,26 +10,24 @@ from typing import Any
 
 from fastapi import APIRouter
 
-from warrener.client.views.interventions import AddAsked, ChangeAsked, InterventionAsked, RerunAsked
-from warrener.client.views.runs import Intervened
-from warrener.errors import Conflict, InvalidWorkflow, NotFound
-from warrener.runs import FINAL, RunState
-from warrener.store import Changes, Transaction
-from warrener.store.intents import What
-from warrener.store.runs import RunRow
-from warrener.values.json_text import Json, compact
-from warrener.workflows.definition import Definition
-from warrener.workflows.fields.policy import is_said
-from warrener.workflows.mending.rescue import digests, done_in
-from warrener.workflows.mending.revision import with_added_of, with_fields, with_more
-from warrener.workflows.submission import facts_of
-from warrener_services.gateway.accepting import checked, misfits_of, missing_code
-from warrener_services.gateway.callers import Caller
-from warrener_services.gateway.gateway import Gateway
-from warrener_services.gateway.intending import intend
-from warrener_services.gateway.shown.found import check_outputs, find_run, output_of, outputs_of_items
-
-from .given import TheCaller, TheGateway, TheRun
+from warrener.api.runs import AddAsked, ChangeAsked, Intervened, InterventionAsked, RerunAsked
+from warrener.core.errors import Conflict, InvalidWorkflow, NotFound
+from warrener.core.json_utils import Json, compact
+from warrener.core.run_states import FINAL, RunState
+from warrener.db.base import Changes, Transaction
+from warrener.db.rows.commands import What
+from warrener.db.rows.runs import RunRow
+from warrener.workflow.planning.definition import Definition
+from warrener.workflow.planning.revision import with_added_of, with_fields, with_more
+from warrener.workflow.planning.submission import facts_of
+from warrener.workflow.spec.policy import is_said
+from warrener_services.gateway.context import Gateway
+from warrener_services.gateway.middleware.auth import Caller
+from warrener_services.gateway.queries.runs import check_outputs, find_run, output_of, outputs_of_items
+from warrener_services.gateway.rescue_files import digests, done_in
+from warrener_services.gateway.routes.dependencies import TheCaller, TheGateway, TheRun
+from warrener_services.gateway.run_commands import intend
+from warrener_services.gateway.submissions.admission import checked, misfits_of, missing_code
 
 _LONGEST_TEXT = 1_000_000
 """The longest definition that is revised: its scheduler reads it anew, and serves nobody meanwhile."""

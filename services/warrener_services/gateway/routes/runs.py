@@ -12,12 +12,12 @@ from typing import Annotated, Any, Literal
 from fastapi import APIRouter, Query, Response
 from pydantic import AfterValidator, Field, PlainValidator
 
-from warrener.client.views import LIMIT, Asked
-from warrener.client.views.interventions import InterventionAsked
-from warrener.client.views.runs import (
+from warrener.api.base import LIMIT, Asked
+from warrener.api.runs import (
     CancelAsked,
     Intended,
     Intervened,
+    InterventionAsked,
     ResultsAsked,
     RunDetail,
     RunPage,
@@ -27,43 +27,42 @@ from warrener.client.views.runs import (
     Submission,
     Submitted,
 )
-from warrener.client.views.tasks import NeedsPage, NeedView, Waiting, WaitingPage
-from warrener.errors import Conflict
-from warrener.housekeeping.run_ends import ends_of
-from warrener.ids import RunId, is_run_id, new_token, shard_of
-from warrener.messages.run_ends import RunEnd
-from warrener.messages.wire import MOST_TAGS, TagText
-from warrener.rules.joins import SUCCEEDED
-from warrener.runs import FINAL, RunState
-from warrener.states import FINAL as FINAL_TASKS
-from warrener.states import State
-from warrener.store import Changes, Transaction
-from warrener.store.intents import TICKET, Wish, operator_cancel
-from warrener.store.runs import RunFilter, RunRow
-from warrener.store.tasks import TaskRow
-from warrener.values.bounds import MANY, Storable
-from warrener.values.json_text import Json, compact
-from warrener.values.problems import show as show_value
-from warrener_services.gateway.accepting import accept
-from warrener_services.gateway.gateway import Gateway
-from warrener_services.gateway.intending import await_outcomes, intend
-from warrener_services.gateway.shown.course import around_of
-from warrener_services.gateway.shown.explanations import why, why_run
-from warrener_services.gateway.shown.found import (
+from warrener.api.tasks import NeedsPage, NeedView, Waiting, WaitingPage
+from warrener.core.errors import Conflict
+from warrener.core.field_types import MANY, Storable
+from warrener.core.ids import RunId, is_run_id, new_token, shard_of
+from warrener.core.json_utils import Json, compact
+from warrener.core.run_states import FINAL, RunState
+from warrener.core.task_states import FINAL as FINAL_TASKS
+from warrener.core.task_states import State
+from warrener.core.validation import show as show_value
+from warrener.db.base import Changes, Transaction
+from warrener.db.rows.commands import TICKET, Wish, operator_cancel
+from warrener.db.rows.runs import RunFilter, RunRow
+from warrener.db.rows.tasks import TaskRow
+from warrener.maintenance.run_status import ends_of
+from warrener.messages.base import MOST_TAGS, TagText
+from warrener.messages.control import RunEnd
+from warrener.scheduling.joins import SUCCEEDED
+from warrener_services.gateway.context import Gateway
+from warrener_services.gateway.explain.blocked_tasks import around_of
+from warrener_services.gateway.explain.tasks import why, why_run
+from warrener_services.gateway.queries.limits import limits_of
+from warrener_services.gateway.queries.runs import (
     check_outputs,
     find_run,
     goes_on,
     last_words,
     output_of,
     outputs_of_items,
+    results_of,
     run_detail,
     run_view,
     shown,
 )
-from warrener_services.gateway.shown.limits import limits_of
-from warrener_services.gateway.shown.results import results_of
-
-from .given import TheCaller, TheGateway, TheRun
+from warrener_services.gateway.routes.dependencies import TheCaller, TheGateway, TheRun
+from warrener_services.gateway.run_commands import await_outcomes, intend
+from warrener_services.gateway.submissions.admission import accept
 
 router = APIRouter(tags=["runs"])
 

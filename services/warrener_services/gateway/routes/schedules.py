@@ -10,9 +10,9 @@ from typing import Annotated, Literal
 
 from fastapi import APIRouter, Depends, Path, Query
 
-from warrener.client.views import LIMIT
-from warrener.client.views.runs import SubmittedRun
-from warrener.client.views.schedules import (
+from warrener.api.base import LIMIT
+from warrener.api.runs import SubmittedRun
+from warrener.api.schedules import (
     BackfillAsked,
     BackfillView,
     ByAsked,
@@ -24,18 +24,16 @@ from warrener.client.views.schedules import (
     ScheduleView,
     TriggerAsked,
 )
-from warrener.errors import NotFound
-from warrener.store import Transaction
-from warrener.store.schedules import BackfillWish, ScheduleRow, schedule_name
-from warrener.values.bounds import Storable
-from warrener.values.instants import LATEST, Instant
-from warrener.values.problems import printable
-from warrener.workflows.time.reading import label_of
-from warrener_services.gateway.schedules import backfills, deploying, found
-from warrener_services.gateway.schedules.shown import details_of, fire_page, schedule_view
-from warrener_services.gateway.shown.found import shown
-
-from .given import TheCaller, TheGateway, TheProject
+from warrener.core.errors import NotFound
+from warrener.core.field_types import LATEST, Instant, Storable
+from warrener.core.validation import printable
+from warrener.db.base import Transaction
+from warrener.db.rows.schedules import BackfillWish, ScheduleRow, schedule_name
+from warrener.workflow.spec.schedule import label_of
+from warrener_services.gateway import backfills, deployments
+from warrener_services.gateway.deployments import details_of, fire_page, schedule_view
+from warrener_services.gateway.queries.runs import shown
+from warrener_services.gateway.routes.dependencies import TheCaller, TheGateway, TheProject
 
 router = APIRouter(tags=["schedules"])
 
@@ -56,7 +54,7 @@ _Some = Annotated[int, Query(ge=1, le=LIMIT)]
 @router.post("/schedules", summary="Deploy a workflow")
 async def deploy(asked: DeployAsked, project: TheProject, caller: TheCaller, gateway: TheGateway) -> Deployed:
     """Answer once the version is committed. A new or changed schedule never fires for the past."""
-    return await deploying.deploy(gateway, caller, project, asked)
+    return await deployments.deploy(gateway, caller, project, asked)
 
 
 @router.get("/schedules", summary="List deployed workflows")
@@ -71,7 +69,7 @@ async def schedules(
 @router.get("/schedules/{workflow}", summary="Show a deployed workflow")
 async def schedule(name: TheSchedule, gateway: TheGateway, count: _Some = 5) -> ScheduleDetail:
     """Show it with its next `count` fires."""
-    row = await gateway.read(lambda tx: found.known(tx, name))
+    row = await gateway.read(lambda tx: deployments.known(tx, name))
     view = await asyncio.to_thread(schedule_view, row, gateway.clock.now(), count)
     return ScheduleDetail(**dict(view), **await gateway.read(lambda tx: details_of(tx, row)))
 
@@ -79,7 +77,7 @@ async def schedule(name: TheSchedule, gateway: TheGateway, count: _Some = 5) -> 
 @router.get("/schedules/{workflow}/fires", summary="Return the ledger of a schedule")
 async def fires(name: TheSchedule, gateway: TheGateway, before: Instant | None = None, limit: _Some = 50) -> FirePage:
     """Return the fires of the latest logical times. After 90 days they are only counted, by the day."""
-    return await gateway.read(lambda tx: fire_page(tx, found.known(tx, name).name, before or LATEST, limit))
+    return await gateway.read(lambda tx: fire_page(tx, deployments.known(tx, name).name, before or LATEST, limit))
 
 
 @router.post("/schedules/{workflow}/pause", summary="Pause a schedule")
@@ -88,7 +86,7 @@ async def pause_schedule(name: TheSchedule, asked: SchedulePauseAsked, gateway: 
     now, why = gateway.clock.now(), ": ".join(filter(None, (asked.by, asked.reason)))
 
     def write(tx: Transaction) -> ScheduleRow:
-        tx.schedules.pause(name, found.scheduled(tx, name).paused_at or now, why)
+        tx.schedules.pause(name, deployments.scheduled(tx, name).paused_at or now, why)
         return _stirred(tx, name)
 
     return schedule_view(await gateway.write(write), now)
@@ -115,7 +113,7 @@ async def steer_schedules(
 
     def write(tx: Transaction) -> list[ScheduleRow]:
         for name in names:
-            since = (found.scheduled(tx, name).paused_at or now) if what == "pause" else None
+            since = (deployments.scheduled(tx, name).paused_at or now) if what == "pause" else None
             tx.schedules.pause(name, since, why if since else "")
         return [_stirred(tx, name) for name in names]
 
@@ -126,13 +124,13 @@ async def steer_schedules(
 async def undeploy(name: TheSchedule, asked: ByAsked, gateway: TheGateway) -> ScheduleView:
     """End its schedule and its backfills. Its runs go on, and its ledger stays."""
     now = gateway.clock.now()
-    return schedule_view(await gateway.turn(lambda journal: deploying.remove(journal, name, asked.by)), now)
+    return schedule_view(await gateway.turn(lambda journal: deployments.remove(journal, name, asked.by)), now)
 
 
 @router.post("/schedules/{workflow}/trigger", status_code=202, summary="Start a run now")
 async def trigger(name: TheSchedule, asked: TriggerAsked, caller: TheCaller, gateway: TheGateway) -> SubmittedRun:
     """Answer once the run is committed. It starts even during a pause, but waits if `overlap` has no room."""
-    return await found.trigger(gateway, caller, name, asked)
+    return await deployments.trigger(gateway, caller, name, asked)
 
 
 @router.post("/schedules/{workflow}/backfills", status_code=202, summary="Run past logical times")
@@ -157,8 +155,8 @@ async def steer_backfill(
 
 
 def _stirred(tx: Transaction, name: str) -> ScheduleRow:
-    row = found.known(tx, name)
-    found.stir(tx, row)
+    row = deployments.known(tx, name)
+    deployments.stir(tx, row)
     return row
 
 

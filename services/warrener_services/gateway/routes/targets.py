@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from fastapi import APIRouter
 
-from warrener.client.views.fleet import FileAsked, TargetsView
-from warrener.workflows.targets_file.described import read_described
-from warrener_services.gateway.admin_files import add_version, fields_of
-from warrener_services.gateway.shown.worker_states import open_drains
-
-from .given import TheGateway
+from warrener.api.admin import FileAsked, TargetsView
+from warrener.workflow.targets_config import read_described
+from warrener_services.gateway.queries.workers import open_drains
+from warrener_services.gateway.routes.admin_files import add_version, fields_of
+from warrener_services.gateway.routes.dependencies import TheGateway
 
 router = APIRouter(prefix="/targets", tags=["deployment"])
 

@@ -8,22 +8,21 @@ from typing import Annotated, Literal
 from fastapi import APIRouter, Query
 from starlette.convertors import PathConvertor, register_url_convertor
 
-from warrener.client.views import LIMIT
-from warrener.client.views.tasks import LogPage, LogPieceView, TaskDetail, Waiting, WholeLogPage
-from warrener.errors import NotFound
-from warrener.ids import ITEM_NAME, TaskRef
-from warrener.states import FINAL, State
-from warrener.store import Transaction
-from warrener.store.evidence import LogPiece
-from warrener.values.bounds import LARGEST
-from warrener_services.gateway.shown.course import around_of, map_before
-from warrener_services.gateway.shown.explanations import why
-from warrener_services.gateway.shown.found import find_run, find_task, find_task_alone, last_words, task_detail
-from warrener_services.gateway.shown.limits import limits_of
-from warrener_services.gateway.shown.sections import section_of
-from warrener_services.gateway.whole_logs import whole_log
-
-from .given import TheGateway, TheRun, TheTask
+from warrener.api.base import LIMIT
+from warrener.api.tasks import LogPage, LogPieceView, TaskDetail, Waiting, WholeLogPage
+from warrener.core.errors import NotFound
+from warrener.core.field_types import LARGEST
+from warrener.core.ids import ITEM_NAME, TaskRef
+from warrener.core.task_states import FINAL, State
+from warrener.db.base import Transaction
+from warrener.db.rows.diagnostics import LogPiece
+from warrener_services.gateway.explain.blocked_tasks import around_of, map_before
+from warrener_services.gateway.explain.tasks import why
+from warrener_services.gateway.full_logs import whole_log
+from warrener_services.gateway.queries.limits import limits_of
+from warrener_services.gateway.queries.runs import find_run, find_task, find_task_alone, last_words, task_detail
+from warrener_services.gateway.queries.tasks import section_of
+from warrener_services.gateway.routes.dependencies import TheGateway, TheRun, TheTask
 
 
 class _TaskName(PathConvertor):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from warrener.runtime.crash import crash_point, register
+from warrener.runtime.crash_points import crash_point, register
 
 __all__ = ["CRASH_POINTS", "crash_point"]
 

@@ -16,35 +16,33 @@ from datetime import timedelta
 
 import structlog
 
-from warrener.broker import Broker, Delivery, Message, Queue, Subscription
-from warrener.clock import APART, Clock, SharedClock
-from warrener.errors import BrokerUnavailable, Fenced, StoreUnavailable, Unavailable, in_short
-from warrener.ids import new_token
+from warrener.broker.base import Broker, Delivery, Message, Queue, Subscription
+from warrener.core.backoff import Pauses
+from warrener.core.clock import APART, Clock, SharedClock
+from warrener.core.errors import BrokerUnavailable, Fenced, StoreUnavailable, Unavailable, in_short
+from warrener.core.ids import new_token
+from warrener.db.base import Changes, Store, Transaction
+from warrener.db.rows.events import DISPATCH_SHARD
+from warrener.messages.base import encode
+from warrener.messages.control import Demand
+from warrener.messages.dispatches import Orders
 from warrener.messages.heartbeats import RollCall
-from warrener.messages.hints import Demand
-from warrener.messages.orders import Orders
 from warrener.messages.topology import CLAIM_HEADER, CONTROL, PARKED_QUEUE, SUBMISSIONS, control, reports
-from warrener.messages.wire import encode
-from warrener.patience import Pauses
-from warrener.runtime.hidden_cancel import cancellations, heed_cancellation
-from warrener.runtime.listening import listen, read
-from warrener.store import Changes, Store, Transaction
-from warrener.store.dispatch import DISPATCH_SHARD
+from warrener.runtime.crash_points import crash_point
+from warrener.runtime.messaging import listen, read
+from warrener.runtime.supervision import cancellations, heed_cancellation
+from warrener_services.scheduler.config import Terms
 from warrener_services.scheduler.engine import UNSENT_AT_ONCE, Engine
+from warrener_services.scheduler.loop.event_processing import Dispatching
+from warrener_services.scheduler.loop.input_buffer import Inlet
+from warrener_services.scheduler.loop.large_run_planner import LargeRuns
+from warrener_services.scheduler.loop.limit_allocator import Portions
+from warrener_services.scheduler.loop.planning_process import Apart, by
+from warrener_services.scheduler.loop.publisher import Emitter
+from warrener_services.scheduler.loop.retention import Keeping, OldRuns, tell_ends
+from warrener_services.scheduler.loop.shard_leases import Ownership
+from warrener_services.scheduler.loop.tick_loop import Rounds
 from warrener_services.scheduler.tick.alerts import clocks_apart
-from warrener_services.scheduler.tick.terms import Terms
-
-from .apart import Apart, by
-from .crash_points import crash_point
-from .dispatching import Dispatching
-from .emitter import Emitter
-from .ends import tell_ends
-from .inlet import Inlet
-from .large_runs import LargeRuns
-from .old_runs import Keeping, OldRuns
-from .ownership import Ownership
-from .portions import Portions
-from .rounds import Rounds
 
 log = structlog.get_logger(__name__)
 

@@ -8,14 +8,14 @@ from __future__ import annotations
 from datetime import timedelta
 from shlex import quote
 
-from warrener.errors import Cause
-from warrener.ids import RunId
-from warrener.rules.alerts import Alert, AlertKind
-from warrener.runs import RunState, site_name
-from warrener.states import State
-from warrener.store.evidence import ParkedMessage
-from warrener.store.runs import RunRow
-from warrener.store.tasks import TaskRow
+from warrener.core.errors import Cause
+from warrener.core.ids import RunId
+from warrener.core.run_states import RunState, site_name
+from warrener.core.task_states import State
+from warrener.db.rows.diagnostics import ParkedMessage
+from warrener.db.rows.runs import RunRow
+from warrener.db.rows.tasks import TaskRow
+from warrener.scheduling.alerts import Alert, AlertKind
 
 _KINDS = {State.FAILED: AlertKind.TASK_FAILED, State.EXPIRED: AlertKind.GRACE_MISSED}
 

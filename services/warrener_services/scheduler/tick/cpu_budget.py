@@ -22,11 +22,11 @@ from contextlib import contextmanager
 from datetime import datetime, timedelta
 from typing import NamedTuple, Protocol
 
-from warrener.cpu import LONG_S, MAX_STEP_S, CpuClock, CpuLimit
-from warrener.rules.alerts import Alert, AlertKind
-from warrener.store import Changes
-from warrener.store.runs import Exclusion
-from warrener_services.scheduler.book.cpu_usage import CpuUsage
+from warrener.core.cpu_limit import LONG_S, MAX_STEP_S, CpuClock, CpuLimit
+from warrener.db.base import Changes
+from warrener.db.rows.runs import Exclusion
+from warrener.scheduling.alerts import Alert, AlertKind
+from warrener_services.scheduler.state.scheduler_state import CpuUsage
 
 SHARE_S = 0.05
 """The CPU time of one tier in one phase of a tick. A step that has started may exceed it."""

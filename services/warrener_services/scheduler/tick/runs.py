@@ -6,21 +6,20 @@ from collections.abc import Collection, Iterable
 from collections.abc import Set as AbstractSet
 from datetime import datetime, timedelta
 
-from warrener.ids import RunId, RunKey
-from warrener.runs import COUNTS_AS_CANCELLED, FINAL, HALTED, RunMove, RunState, ending, move_run
-from warrener.states import State
-from warrener.store import Changes, Transaction
-from warrener.store.intents import Intent
-from warrener.store.runs import DefinitionRow, RunRow
-from warrener.store.tasks import TaskRow
-from warrener.workflows.definition import Definition
-from warrener.workflows.fields.policy import is_said, policy_of
-from warrener.workflows.submission import definition_row
-from warrener_services.scheduler.book.book import DEFINED_FOR, MAX_DEFINED, Book
-from warrener_services.scheduler.book.growths import Growth
-
-from .alerts import run_ended
-from .outgoing import Outgoing
+from warrener.core.ids import RunId, RunKey
+from warrener.core.run_states import COUNTS_AS_CANCELLED, FINAL, HALTED, RunMove, RunState, ending, move_run
+from warrener.core.task_states import State
+from warrener.db.base import Changes, Transaction
+from warrener.db.rows.commands import Intent
+from warrener.db.rows.runs import DefinitionRow, RunRow
+from warrener.db.rows.tasks import TaskRow
+from warrener.workflow.planning.definition import Definition
+from warrener.workflow.planning.submission import definition_row
+from warrener.workflow.spec.policy import is_said, policy_of
+from warrener_services.scheduler.state.large_runs import Growth
+from warrener_services.scheduler.state.scheduler_state import DEFINED_FOR, MAX_DEFINED, Book
+from warrener_services.scheduler.tick.alerts import run_ended
+from warrener_services.scheduler.tick.outbox import Outgoing
 
 _ANEW = (RunMove.REOPEN, RunMove.REPLAN, RunMove.QUEUE)
 _ENDING = {

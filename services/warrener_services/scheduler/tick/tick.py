@@ -18,37 +18,36 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Any
 
-from warrener.dispatch.topics import task_name
-from warrener.errors import Cause
-from warrener.ids import AttemptRef, BootId, RunId, TaskRef, WorkerName
-from warrener.rules.alerts import Alert
-from warrener.rules.fleet.penalties import Penalty
-from warrener.rules.ordering import aged_level, level_of
-from warrener.states import FINAL, IN_FLIGHT, Move, State, may, move
-from warrener.store import Changes, Transaction
-from warrener.store.dispatch import About, Memo
-from warrener.store.evidence import LogPiece, ParkedMessage
-from warrener.store.maps import MapRow
-from warrener.store.runs import RunRow
-from warrener.store.tasks import AttemptRow, Need, TaskChange, TaskRow, UsageRow
-from warrener.values.json_text import Json
-from warrener.workflows.ends import ends_of
-from warrener.workflows.fields.policy import is_said, may_be_dispatched, policy_of
-from warrener.workflows.items import read_part
-from warrener.workflows.packed import Ends
-from warrener.workflows.planning import Plan
-from warrener.workflows.templates.filters import Effort
-from warrener.workflows.throttles import Throttle, is_going
-from warrener_services.scheduler.book.book import Book
-from warrener_services.scheduler.book.maps import OpenMap
-from warrener_services.scheduler.tick.admin_files import TickFiles
-from warrener_services.scheduler.tick.profiles import first_profile
-
-from .alerts import message_parked, task_ended
-from .cpu_budget import CpuBudget
-from .outgoing import TOLD_MOVES, Outgoing
-from .runs import TickRuns
-from .terms import Terms
+from warrener.core.errors import Cause
+from warrener.core.ids import AttemptRef, BootId, RunId, TaskRef, WorkerName
+from warrener.core.json_utils import Json
+from warrener.core.task_states import FINAL, IN_FLIGHT, Move, State, may, move
+from warrener.db.base import Changes, Transaction
+from warrener.db.rows.diagnostics import LogPiece, ParkedMessage
+from warrener.db.rows.events import About, Memo
+from warrener.db.rows.maps import MapRow
+from warrener.db.rows.runs import RunRow
+from warrener.db.rows.tasks import AttemptRow, Need, TaskChange, TaskRow, UsageRow
+from warrener.events.topics import task_name
+from warrener.scheduling.alerts import Alert
+from warrener.scheduling.fleet.quarantine import Penalty
+from warrener.scheduling.ordering import aged_level, level_of
+from warrener.workflow.planning.map_items import read_part
+from warrener.workflow.planning.plan import Plan
+from warrener.workflow.planning.task_results import ends_of
+from warrener.workflow.planning.unresolved_spec import Ends
+from warrener.workflow.run_throttle import Throttle, is_going
+from warrener.workflow.spec.policy import is_said, may_be_dispatched, policy_of
+from warrener.workflow.templates.filters import Effort
+from warrener_services.scheduler.config import Terms
+from warrener_services.scheduler.state.maps import OpenMap
+from warrener_services.scheduler.state.scheduler_state import Book
+from warrener_services.scheduler.tick.alerts import message_parked, task_ended
+from warrener_services.scheduler.tick.config_files import TickFiles
+from warrener_services.scheduler.tick.cpu_budget import CpuBudget
+from warrener_services.scheduler.tick.outbox import TOLD_MOVES, Outgoing
+from warrener_services.scheduler.tick.runs import TickRuns
+from warrener_services.scheduler.tick.scheduling_keys import first_profile
 
 MOST_CHANGED = 5_000
 """A tick that has made or changed this many tasks postpones the rest, because every other run waits for it."""

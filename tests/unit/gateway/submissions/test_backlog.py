@@ -6,8 +6,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from warrener.errors import Overloaded
-from warrener_services.gateway.submissions.backlog import Backlog
+from warrener.core.errors import Overloaded
+from warrener_services.gateway.submissions.writer import Backlog
 
 START = datetime(2026, 11, 21, 12, tzinfo=UTC)
 

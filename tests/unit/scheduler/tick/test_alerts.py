@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from rig import Hand, Rig, call
-from warrener.errors import Cause
-from warrener.ids import RunId
+from tests.support.scheduler_harness import Hand, Rig, call
+from warrener.core.errors import Cause
+from warrener.core.ids import RunId
+from warrener.db.base import Changes
+from warrener.db.rows.commands import Wish
 from warrener.messages.reports import Outcome
-from warrener.rules.alerts import AlertKind
-from warrener.store import Changes
-from warrener.store.intents import Wish
+from warrener.scheduling.alerts import AlertKind
 
 
 def told(rig: Rig) -> list[tuple[str, str, bool]]:

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from rig import Hand, Rig, begin, call, finish
-from warrener.store import Changes
-from warrener.store.intents import Wish
+from tests.support.scheduler_harness import Hand, Rig, begin, call, finish
+from warrener.db.base import Changes
+from warrener.db.rows.commands import Wish
 
 
 def test_failures_and_skips_have_their_causes(rig: Rig, caller: Hand) -> None:

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from waiting import until
-from warrener.errors import Unavailable
+from tests.support.waiting import until
+from warrener.core.errors import Unavailable
+from warrener.targets.remote.bootstrap import START, packed
 from warrener.targets.remote.channel import Channel
-from warrener.targets.remote.packing import START, packed
 
 
 @pytest.mark.parametrize(
@@ -39,7 +39,7 @@ def test_a_program_needs_nothing_but_python_and_what_travels_with_it(program: st
 
 WAITS = """
 import asyncio, sys
-from warrener.targets.remote.answering import answer_by
+from warrener.targets.remote.rpc_server import answer_by
 class Served:
     waiting = set()
     async def look(self, name):

@@ -15,15 +15,15 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from owner import Owner
-from waiting import until, until_now
-from warrener.errors import Cause, TaskFailed
-from warrener.files.site import Site
-from warrener.ids import BootId
-from warrener.kinds import Kind
-from warrener.performer import Assignment
-from warrener.worker.functions import made
-from warrener.worker.functions.threads import CallThreads
+from tests.support.waiting import until, until_now
+from tests.support.worker_harness import Owner
+from warrener.core.errors import Cause, TaskFailed
+from warrener.core.ids import BootId
+from warrener.core.kinds import Kind
+from warrener.fs.site import Site
+from warrener.worker.executor import Assignment
+from warrener.worker.functions import process_state
+from warrener.worker.functions.thread_pool import CallThreads
 from warrener.worker.functions.worker import CallPerformer, Worker
 
 APP = """
@@ -81,7 +81,7 @@ def speaks_otherwise():
 
 @worker.function
 def reads_settings():
-    from warrener.settings import Settings
+    from warrener.config.settings import Settings
     return Settings.read().slots > 0
 
 @worker.function
@@ -151,11 +151,11 @@ class Caller:
 async def call(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Caller]:
     (tmp_path / "apart_app.py").write_text(APP)
     monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.setattr(made, "is_apart", True)  # `run` at the end of the module returns at once
+    monkeypatch.setattr(process_state, "is_apart", True)  # `run` at the end of the module returns at once
     with pytest.raises(SystemExit):
         import_module("apart_app")
-    monkeypatch.setattr(made, "is_apart", False)
-    caller = Caller(made.workers["apart"])
+    monkeypatch.setattr(process_state, "is_apart", False)
+    caller = Caller(process_state.workers["apart"])
     yield caller
     caller.performer.close()
 

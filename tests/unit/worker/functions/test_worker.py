@@ -15,15 +15,15 @@ from typing import Any
 
 import pytest
 
-from owner import Owner
-from warrener.errors import Cause, InvalidSettings, TaskFailed
-from warrener.files.site import Site
-from warrener.ids import BootId
-from warrener.kinds import Kind
-from warrener.performer import Assignment
-from warrener.worker.endings import failed_by
-from warrener.worker.functions.threads import CallThreads, in_thread
+from tests.support.worker_harness import Owner
+from warrener.core.errors import Cause, InvalidSettings, TaskFailed
+from warrener.core.ids import BootId
+from warrener.core.kinds import Kind
+from warrener.fs.site import Site
+from warrener.worker.executor import Assignment
+from warrener.worker.functions.thread_pool import CallThreads, in_thread
 from warrener.worker.functions.worker import CallPerformer, Worker
+from warrener.worker.results import failed_by
 
 worker = Worker("images")
 

@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from warrener.settings import Settings
-from warrener.settings.live import configure
+from warrener.config.dynamic import configure
+from warrener.config.settings import Settings
 from warrener.worker.host.load import LoadThresholds, Sample, Withholding, share_withheld
-from warrener.worker.program import _manners
+from warrener.worker.startup import _manners
 
 THRESHOLDS = LoadThresholds(load_from=3.0, load_full=8.0, memory_from=0.08, memory_full=0.03)
 CORES = 4

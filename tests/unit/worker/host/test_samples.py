@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from warrener.worker.host.samples import look_at_host
+from warrener.worker.host.load import look_at_host
 
 GIB = 1024**3
 

@@ -1,0 +1,120 @@
+"""The command `scripts/bench NAME … --against-commit REV`: this checkout and a commit of it, measured in turns.
+
+A figure of a busy machine says little alone. Both are measured in each round, the order changes from round to round,
+and what counts is the ratio of the medians.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from statistics import median
+
+from benchmarks.checkout import commit_of, lay_out, python_of
+
+_ROOT = Path(__file__).parents[1]
+LEAST_ROUNDS = 5
+_ENDS_WITHIN_S = 60
+
+Lines = Sequence[Mapping[str, object]]
+"""The output of one run of a benchmark: an object for each line."""
+
+GOAL_MISSED = 3
+"""The exit code of a benchmark whose figures are valid, but miss its goal."""
+
+
+def main(words: Sequence[str]) -> int:
+    options, bench = _options(words)
+    commit = commit_of(options.against_commit)
+    with tempfile.TemporaryDirectory(prefix="warrener-commit-") as name:
+        there = lay_out(commit, Path(name))
+        measure = there if options.own_measure else _ROOT
+        sides = {"here": (_ROOT, _ROOT), commit: (there, measure)}
+        seen: dict[str, list[Lines]] = {side: [] for side in sides}
+        for number in range(options.rounds):
+            for side in sorted(sides, reverse=bool(number % 2)):
+                _tell(f"round {number + 1} of {options.rounds}: {side}")
+                seen[side].append(_measured(*sides[side], bench))
+    for line in compared(seen["here"], seen[commit]):
+        print(json.dumps({**line, "commit": commit, "rounds": options.rounds}))
+    return 0
+
+
+def compared(here: Sequence[Lines], there: Sequence[Lines]) -> list[dict[str, object]]:
+    """Return, for each line of a benchmark, the medians of both sides and their ratios, here to there."""
+    found: list[dict[str, object]] = []
+    for ours, theirs in zip(zip(*here, strict=True), zip(*there, strict=True), strict=True):
+        mine, others = _medians(ours), _medians(theirs)
+        ratios = {name: round(mine[name] / others[name], 3) for name in mine if others.get(name)}
+        named = {name: value for name, value in ours[0].items() if isinstance(value, str)}
+        found.append({**named, "ratios": ratios, "here": mine, "there": others})
+    return found
+
+
+def _medians(lines: Sequence[Mapping[str, object]]) -> dict[str, float]:
+    """Return the median of every figure that all rounds have."""
+    figures = [dict(_figures(line)) for line in lines]
+    shared = [name for name in figures[0] if all(name in one for one in figures)]
+    return {name: round(median(one[name] for one in figures), 3) for name in shared}
+
+
+def _figures(line: Mapping[str, object], prefix: str = "") -> Iterator[tuple[str, float]]:
+    """Yield the numbers of a line, and those of the points of its curves, such as `curve.0.start_s`."""
+    for name, value in line.items():
+        if isinstance(value, (int, float)) and not isinstance(value, bool):
+            yield prefix + name, value
+        for place, point in enumerate(value if isinstance(value, list) else ()):
+            if isinstance(point, dict):
+                yield from _figures(point, f"{name}.{place}.")
+
+
+def _measured(library: Path, measure: Path, bench: Sequence[str]) -> Lines:
+    is_old = not (measure / "trials").exists()  # before the proving code had a folder of its own
+    module, path = ("benches", measure / "scripts") if is_old else ("benchmarks", measure)
+    running = subprocess.Popen(
+        [python_of(library), "-P", "-m", module, *bench],  # without -P, the measures in `cwd` would go first
+        cwd=library, env={**os.environ, "PYTHONPATH": str(path)}, stdout=subprocess.PIPE,
+        start_new_session=True,
+    )  # fmt: skip
+    try:
+        out, _ = running.communicate()
+    except KeyboardInterrupt:
+        running.send_signal(signal.SIGINT)  # it ends what it has started
+        running.wait(_ENDS_WITHIN_S)
+        raise
+    if running.returncode not in (0, GOAL_MISSED):
+        hint = "" if library == measure else "; if the commit is too old for this measure, try --own-measure"
+        raise SystemExit(f"bench: the benchmark ended with {running.returncode}{hint}")
+    return [json.loads(line) for line in out.splitlines() if line.startswith(b"{")]
+
+
+def _tell(line: str) -> None:
+    print(f"bench: {line}", file=sys.stderr, flush=True)
+
+
+def _options(words: Sequence[str]) -> tuple[argparse.Namespace, list[str]]:
+    parser = argparse.ArgumentParser(
+        prog="bench NAME",
+        description="Measure this checkout, as it stands, and a commit in turns. Prints the medians of every figure and"
+        " their ratios, this checkout to the commit. All other options go to the benchmark.",
+        allow_abbrev=False,
+    )
+    parser.add_argument("--against-commit", metavar="REV", required=True, help="a commit, branch or tag")
+    parser.add_argument(
+        "--rounds", type=int, default=LEAST_ROUNDS, help=f"each measures both once (default and least {LEAST_ROUNDS})"
+    )
+    parser.add_argument(
+        "--own-measure", action="store_true",
+        help="run the commit by its own benchmarks; else both are measured by those of this checkout",
+    )  # fmt: skip
+    options, bench = parser.parse_known_args(words)
+    if options.rounds < LEAST_ROUNDS:
+        parser.error(f"at least {LEAST_ROUNDS} rounds are needed, for one figure of a busy machine says little")
+    return options, bench

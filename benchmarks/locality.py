@@ -1,0 +1,153 @@
+"""The measure `locality`: real workflows with their files at four sites, in simulated time.
+
+A task needs its input files at its site. A file is copied there once, and copies do not slow one another. HEFT
+(Topcuoglu, Hariri and Wu, 2002) plans the whole run ahead, and sends each file as soon as it is made. The others decide
+as tasks become ready, and a task fetches its files within its slot, as Warrener's jobs do.
+"""
+
+from __future__ import annotations
+
+import heapq
+import json
+from bisect import insort
+from collections.abc import Collection, Mapping, Sequence
+from functools import cache
+from pathlib import Path
+from statistics import fmean
+from typing import NamedTuple
+
+from warrener.scheduling.graph import successors_of, upward_ranks
+from warrener.scheduling.placement.capacity import FreeRoom, Offers, patience_s
+from warrener.scheduling.placement.costs import Candidate, Place
+from warrener.scheduling.placement.min_cost_flow import Lot, greedy, improved
+from warrener.scheduling.placement.resources import Amounts
+
+SITES, SLOTS, BYTES_A_SECOND = 4, 8, 12.5e6
+_WAIT_S = 3.0
+
+
+class Traced(NamedTuple):
+    """A task of an execution; `inputs` has the seconds that it takes to copy each."""
+
+    seconds: float
+    needs: Sequence[int]
+    inputs: Mapping[str, float]
+    outputs: Collection[str]
+
+
+def locality(file: Path) -> dict[str, object]:
+    """Return the makespans of an execution in WfFormat."""
+    tasks = _read(file)
+    ours, others = (
+        _Online(tasks, is_ours=True).makespan_s(),
+        {"heft_s": _heft_of(tasks), "greedy_s": _Online(tasks, is_ours=False).makespan_s()},
+    )
+    figures = {name: round(seconds, 1) for name, seconds in {"makespan_s": ours, **others}.items()}
+    return {"file": file.name, "tasks": len(tasks), **figures, "ratio": round(ours / min(others.values()), 3)}
+
+
+def heft_s(seconds: Sequence[Sequence[float]], needs: Sequence[Mapping[int, float]], sites: Sequence[int]) -> float:
+    """Return the makespan of HEFT with insertion.
+
+    `seconds`: by task and processor. `needs`: with the time of the data between two sites. `sites`: of the processors.
+    """
+    followers = successors_of([[*own] for own in needs])
+
+    @cache
+    def rank(task: int) -> float:
+        return fmean(seconds[task]) + max((needs[one][task] + rank(one) for one in followers[task]), default=0)
+
+    busy: list[list[tuple[float, float]]] = [[] for _ in sites]
+    ends: dict[int, tuple[float, int]] = {}
+    for task in sorted(range(len(needs)), key=lambda one: -round(rank(one), 9)):
+        choices = []
+        for processor, site in enumerate(sites):
+            start = max((ends[one][0] + (ends[one][1] != site) * copy for one, copy in needs[task].items()), default=0)
+            for begin, end in busy[processor]:
+                if start + seconds[task][processor] > begin:
+                    start = max(start, end)
+            choices.append((start + seconds[task][processor], processor, start))
+        end, processor, start = min(choices)
+        insort(busy[processor], (start, end))
+        ends[task] = end, sites[processor]
+    return max(end for end, _ in ends.values())
+
+
+def _heft_of(tasks: Sequence[Traced]) -> float:
+    needs = [
+        {need: max((one.inputs.get(name, 0.0) for name in tasks[need].outputs), default=0.0) for need in one.needs}
+        for one in tasks
+    ]
+    return heft_s([[one.seconds] * SITES * SLOTS for one in tasks], needs, [n // SLOTS for n in range(SITES * SLOTS)])
+
+
+class _Online:
+    """A run by the longest path; `is_ours`: with the flow and with waiting for locality, else greedy alone."""
+
+    def __init__(self, tasks: Sequence[Traced], *, is_ours: bool) -> None:
+        self._tasks, self._is_ours, self._now_s = tasks, is_ours, 0.0
+        self._ranks = upward_ranks([one.needs for one in tasks], [one.seconds for one in tasks])
+        self._ready = {n: 0.0 for n, one in enumerate(tasks) if not one.needs}
+        self._free, self._files = [SLOTS] * SITES, [dict[str, float]() for _ in range(SITES)]
+        self._events: list[tuple[float, int, int]] = []
+
+    def makespan_s(self) -> float:
+        followers, unmet = successors_of([one.needs for one in self._tasks]), [len(one.needs) for one in self._tasks]
+        while self._ready or sum(self._free) < SITES * SLOTS:
+            self._release()
+            self._now_s, task, site = heapq.heappop(self._events)
+            if task >= 0:
+                self._free[site] += 1
+                self._files[site].update(dict.fromkeys(self._tasks[task].outputs, self._now_s))
+                for follower in followers[task]:
+                    unmet[follower] -= 1
+                    if not unmet[follower]:
+                        self._ready[follower] = self._now_s
+        return self._now_s
+
+    def _release(self) -> None:
+        cached = [dict.fromkeys(files, 0) for files in self._files]
+        offers = Offers([Place(str(n), Amounts(SLOTS), Amounts(self._free[n]), cached=cached[n]) for n in range(SITES)])
+        room, chosen = FreeRoom(offers), dict[int, Lot]()
+        for task in sorted(self._ready, key=lambda n: (-self._ranks[n], self._ready[n], n)):
+            one = Candidate(inputs=tuple((name, round(s * 1000)) for name, s in self._tasks[task].inputs.items()))
+            if (found := room.cheapest(one)) is None:
+                break
+            left_s = patience_s(found[1] - offers.ideal_ms(one), self._now_s - self._ready[task], _WAIT_S)
+            if self._is_ours and left_s > 1e-6:
+                if (event := (round(self._now_s + left_s, 6), -1, 0)) not in self._events:
+                    heapq.heappush(self._events, event)
+            else:
+                room.take(one, found[0])
+                chosen[task] = Lot(one, 1, 10**9)
+        first = greedy([*chosen.values()], offers)
+        for k, site, _, _ in (improved([*chosen.values()], offers, first) if self._is_ours else first).allotments:
+            self._start([*chosen][k], site)
+
+    def _start(self, task: int, site: int) -> None:
+        one, now_s = self._tasks[task], self._now_s
+        arrivals = [self._files[site].setdefault(name, now_s + seconds) for name, seconds in one.inputs.items()]
+        heapq.heappush(self._events, (max([now_s, *arrivals]) + one.seconds, task, site))
+        self._free[site] -= 1
+        del self._ready[task]
+
+
+def _read(file: Path) -> list[Traced]:
+    """Read the tasks of an execution. The files that no task makes are at every site."""
+    workflow = json.loads(file.read_text(encoding="utf-8-sig"))["workflow"]
+    said, seconds = (
+        workflow["specification"],
+        {one["id"]: one["runtimeInSeconds"] for one in workflow["execution"]["tasks"]},
+    )
+    numbers, made = (
+        {one["id"]: n for n, one in enumerate(said["tasks"])},
+        {name for one in said["tasks"] for name in one["outputFiles"]},
+    )
+    copies_s = {one["id"]: one["sizeInBytes"] / BYTES_A_SECOND for one in said["files"]}
+    return [
+        Traced(
+            max(seconds[one["id"]], 1e-3), [numbers[need] for need in one["parents"]],
+            {name: copies_s[name] for name in one["inputFiles"] if name in made}, one["outputFiles"],
+        )
+        for one in said["tasks"]
+    ]  # fmt: skip

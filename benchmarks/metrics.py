@@ -1,0 +1,55 @@
+"""The resources that processes have used, as Linux tells them.
+
+Percentiles of what was measured.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from statistics import quantiles
+
+from tests.support.servers.process import descendants
+
+_TICKS_A_SECOND = os.sysconf("SC_CLK_TCK")
+_SERVERS = {"beam.smp": "broker", "postgres": "database"}
+_PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
+
+
+def cpu_s(pid: int) -> float:
+    """Return the CPU time that a process has used, without its children."""
+    return _ticks(pid, 11) / _TICKS_A_SECOND
+
+
+def cpu_s_of_ended(pid: int) -> float:
+    """Return the CPU time of the children that a process has waited for, with all that those have waited for."""
+    return _ticks(pid, 13) / _TICKS_A_SECOND
+
+
+def _ticks(pid: int, field: int) -> int:
+    """Add a time in user mode, which stands in this field, and the one in the kernel, which follows it."""
+    fields = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
+    return int(fields[field]) + int(fields[field + 1])
+
+
+def cpu_s_of_servers() -> Iterator[tuple[str, float]]:
+    """Yield ("broker" | "database", CPU time) for each process of the servers that this process has started."""
+    for pid in descendants(os.getpid()):
+        with suppress(OSError):
+            server = _SERVERS.get(Path(f"/proc/{pid}/comm").read_text(errors="replace").strip())
+            if server is not None:
+                yield server, cpu_s(pid)
+
+
+def rss_mib(pid: int) -> float:
+    """Return the memory of a process that is resident."""
+    return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * _PAGE_BYTES / 2**20
+
+
+def percentile(values: Sequence[float], percent: int) -> float:
+    """Return a percentile, rounded to hundredths; one value is its own."""
+    if len(values) == 1:
+        return round(values[0], 2)
+    return round(quantiles(values, n=100, method="inclusive")[percent - 1], 2)

@@ -1,0 +1,190 @@
+"""A long, calm load, and what grows under it: the memory of programs, their files and threads, folders, the database.
+
+Runs come one by one through the gateway, at a steady rate; each tenth is a job, the others are calls. What is finished
+leaves the store after some minutes, so that nothing has a reason to grow for ever, but for the archive.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import sys
+import time
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from statistics import linear_regression
+from typing import Any
+
+import asyncpg
+
+from benchmarks.metrics import rss_mib
+from tests.support.servers.installation import Fleet
+from tests.support.servers.process import Process
+from tests.support.waiting import until
+from warrener.api.runs import RunAsked
+from warrener.client.async_client import AsyncClient
+from warrener.core.errors import Unavailable
+
+_JOB_EVERY = 10
+_SAMPLES = 240
+_ROOT = str(Path(__file__).parents[1])
+_SETTINGS = {
+    "WARRENER_SLOTS": "8",
+    "WARRENER_HONOUR_LOAD": "false",  # a soak is about what is kept, not about speed
+    "WARRENER_KEEP_RUNS": "5m",
+    "WARRENER_KEEP_FOLDERS": "2m",
+    "PYTHONPATH": os.pathsep.join(filter(None, (_ROOT, os.environ.get("PYTHONPATH")))),
+}
+_CALL = {"workflow": "soak-call", "tasks": {"t": {"call": {"function": "bench.noop", "args": {}}}}}
+_JOB = {"workflow": "soak-job", "tasks": {"t": {"job": {"argv": ["true"]}}}}
+
+
+@dataclass(frozen=True, slots=True)
+class Soaked:
+    """A deployment whose programs are processes of their own; `store_url` is that of PostgreSQL, or empty."""
+
+    state: Path
+    pids: Mapping[str, int]
+    store_url: str = ""
+
+    async def sizes(self) -> dict[str, float]:
+        """Return everything that could grow, each with its unit."""
+        sizes: dict[str, float] = {}
+        for name, pid in self.pids.items():
+            sizes[f"{name}_rss_mib"] = rss_mib(pid)
+            sizes[f"{name}_threads"] = _entries(f"/proc/{pid}/task")
+            sizes[f"{name}_files"] = _entries(f"/proc/{pid}/fd")
+        for entry in await asyncio.to_thread(lambda: sorted(self.state.iterdir())):
+            sizes[f"{entry.name}_mib"] = await asyncio.to_thread(_mib, entry)
+        if self.store_url:
+            connection = await asyncpg.connect(self.store_url)
+            try:
+                size = await connection.fetchval("SELECT pg_database_size(current_database())")
+                sizes["database_mib"] = size / 2**20
+            finally:
+                await connection.close()
+        return sizes
+
+
+@dataclass(slots=True)
+class Samples:
+    """The figures that were seen over time."""
+
+    seen: dict[str, list[tuple[float, float]]] = field(default_factory=dict)
+
+    def add(self, hours: float, sizes: Mapping[str, float]) -> None:
+        for name, size in sizes.items():
+            self.seen.setdefault(name, []).append((hours, size))
+
+    def growth(self) -> dict[str, dict[str, float]]:
+        """Return for each size its last value, and how much an hour adds to it by the last half of the time."""
+        found: dict[str, dict[str, float]] = {}
+        for name, samples in self.seen.items():
+            half = samples[len(samples) // 2 :]
+            if len(half) > 1:
+                slope, _ = linear_regression(*zip(*half, strict=True))
+                found[name] = {"last": round(samples[-1][1], 1), "per_hour": round(slope, 1)}
+        return found
+
+
+async def soak(where: str, folder: Path, minutes: float, rate: float) -> dict[str, Any]:
+    """Submit runs at a steady rate, and return how many there were and what grew."""
+    samples = Samples()
+    async with _deployment(where, folder) as soaked, asyncio.TaskGroup() as tasks:
+        begun_s = time.monotonic()
+        watching = tasks.create_task(_watch(soaked, samples, minutes * 60 / _SAMPLES))
+        runs, refused = await _load(soaked.state, begun_s + minutes * 60, rate)
+        watching.cancel()
+    return {"minutes": minutes, "runs": runs, "refused": refused, **samples.growth()}
+
+
+async def _watch(soaked: Soaked, samples: Samples, every_s: float) -> None:
+    """Look at sizes now and then, and tell of them on standard error, until cancelled."""
+    begun_s = time.monotonic()
+    while True:
+        await asyncio.sleep(every_s)
+        hours = (time.monotonic() - begun_s) / 3600
+        sizes = await soaked.sizes()
+        samples.add(hours, sizes)
+        line = {"minute": round(hours * 60, 1)} | {name: round(size, 1) for name, size in sizes.items()}
+        print(json.dumps(line), file=sys.stderr, flush=True)
+
+
+async def _load(state: Path, until_s: float, rate: float) -> tuple[int, int]:
+    runs = refused = 0
+
+    async def submit(client: AsyncClient, number: int) -> None:
+        nonlocal runs, refused
+        try:
+            workflow = _CALL if number % _JOB_EVERY else _JOB
+            await client.submit_many(workflow, [RunAsked(key=f"soak-{number}")], owner="soak")
+            runs += 1
+        except Unavailable:
+            refused += 1
+
+    async with AsyncClient(f"unix:{state / 'gateway.sock'}", token="") as client, asyncio.TaskGroup() as tasks:
+        number, next_s = 0, time.monotonic()
+        while (now_s := time.monotonic()) < until_s:
+            number += 1
+            tasks.create_task(submit(client, number))
+            next_s = max(next_s + 1 / rate, now_s - 1)
+            await asyncio.sleep(next_s - now_s)
+    return runs, refused
+
+
+@asynccontextmanager
+async def _deployment(where: str, folder: Path) -> AsyncIterator[Soaked]:
+    """Run `warrener up`, or the programs of a fleet, until the gateway has workers for both kinds of runs."""
+    if where == "embedded":
+        state = folder / "state"
+        command = [
+            sys.executable,
+            "-m",
+            "warrener_services.cli",
+            "up",
+            "--app",
+            "benchmarks.app",
+            "--state",
+            str(state),
+        ]
+        process = Process.start("up", command, log=folder / "up.log", env=_SETTINGS)
+        try:
+            await _until_ready(state, 4)
+            yield Soaked(state, {"up": process.pid})
+        finally:
+            await asyncio.to_thread(process.stop)
+        return
+    fleet = Fleet(folder, settings=_SETTINGS)
+    await asyncio.to_thread(fleet.__enter__)
+    try:
+        fleet.start("scheduler", "job_submission", "gateway")
+        fleet.run("bench", [sys.executable, "-m", "benchmarks.app"])
+        await _until_ready(fleet.state, 2)
+        names = ("scheduler", "job_submission", "gateway", "bench")
+        yield Soaked(fleet.state, {name: fleet.pid(name) for name in names}, fleet.store_url)
+    finally:
+        await asyncio.to_thread(fleet.__exit__, None, None, None)
+
+
+async def _until_ready(state: Path, workers: int) -> None:
+    async with AsyncClient(f"unix:{state / 'gateway.sock'}", token="") as client:
+        await until(client.workers, lambda found: len(found) >= workers, despite=Unavailable, within_s=180)
+
+
+def _entries(folder: str) -> int:
+    return sum(1 for _ in Path(folder).iterdir())
+
+
+def _mib(path: Path) -> float:
+    """Return what a file, or everything below a folder, takes on the disk."""
+    size = 0
+    with suppress(OSError):  # it went meanwhile
+        size += path.lstat().st_blocks * 512
+    for folder, folders, files in os.walk(path):
+        for name in (*folders, *files):
+            with suppress(OSError):
+                size += Path(folder, name).lstat().st_blocks * 512
+    return size / 2**20

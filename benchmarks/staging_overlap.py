@@ -1,0 +1,80 @@
+"""The measure `overlap`: whether the files of some runs travel while other runs compute.
+
+One slot stages, by SFTP with a private sshd, and one slot runs jobs. A job sleeps for as long as the files of a run
+travel, which is the hardest case: without any overlap the ratio is 2. A slot counts as busy from the start of a task
+to its end, as the store has them.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Collection
+from pathlib import Path
+from typing import Any, Final
+
+from benchmarks.installation import Place, place
+from tests.support.servers.sshd import SshServer
+from warrener.core.ids import RunId
+from warrener.messages.submissions import RunRequest
+
+_FILE_BYTES: Final = 32_000_000
+
+
+async def overlap(where: str, folder: Path, runs: int) -> dict[str, float]:
+    """Runs of stage, job, stage on one slot each: the wall time divided by the busy time of the busier slot."""
+    server, there = SshServer(folder / "sshd", SetEnv=f"HOME={folder}"), folder / "there"
+    there.mkdir()
+    (there / "in").write_bytes(os.urandom(_FILE_BYTES))
+    root = f"127.0.0.1:{server.port}{there}"
+    os.environ.update(WARRENER_STAGE_SFTP=root, WARRENER_SSH=str(server.client))
+    server.start()
+    try:
+        async with place(where, folder, slots=1) as running:
+            if running.fleet is not None:
+                running.fleet.start("data_staging", "job_submission")
+            return await _measured(running, f"sftp://{root}", runs)
+    finally:
+        server.stop()
+
+
+async def _measured(running: Place, url: str, number: int) -> dict[str, float]:
+    await running.run(_workflow(url, 0), "overlap-login")
+    samples = [await running.run(_workflow(url, 0), f"overlap-sample-{n}") for n in range(3)]
+    workflow = _workflow(url, await _busy_s(running, samples, "stage") / len(samples))
+    begun = time.perf_counter()
+    answers = await running.client.submit(workflow, [RunRequest(key=f"overlap-{n}") for n in range(number)])
+    runs = {answer.run for answer in answers if answer.run is not None}
+    assert len(runs) == number, answers
+    await running.ended(runs)
+    wall_s = time.perf_counter() - begun
+    stage_s, job_s = await _busy_s(running, runs, "stage"), await _busy_s(running, runs, "job")
+    return {
+        "runs": number,
+        "wall_s": round(wall_s, 2),
+        "stage_busy_s": round(stage_s, 2),
+        "job_busy_s": round(job_s, 2),
+        "ratio": round(wall_s / max(stage_s, job_s), 3),
+        "ratio_without_overlap": round((stage_s + job_s) / max(stage_s, job_s), 3),
+        "load": round(os.getloadavg()[0], 1),
+    }
+
+
+def _workflow(url: str, job_s: float) -> dict[str, Any]:
+    tasks = {
+        "bring": {"stage": [{"from": f"{url}/in", "to": "data"}]},
+        "compute": {"needs": ["bring"], "job": {"argv": ["sleep", f"{job_s:.3f}"]}},
+        "deliver": {"needs": ["compute"], "stage": [{"from": "data", "to": f"{url}/out"}]},
+    }
+    return {"workflow": "overlap", "tasks": tasks}
+
+
+async def _busy_s(running: Place, runs: Collection[RunId], kind: str) -> float:
+    """Return for how long any task of a kind has run; a moment that two of them share counts once."""
+    tasks = [task for run in runs for task in await running.tasks(run) if task.kind == kind]
+    spans = [(task.started_at, task.finished_at) for task in tasks if task.started_at and task.finished_at]
+    busy_s, counted = 0.0, min(spans)[0]
+    for start, end in sorted(spans):
+        busy_s += max(0.0, (end - max(start, counted)).total_seconds())
+        counted = max(counted, end)
+    return busy_s

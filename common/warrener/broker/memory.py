@@ -1,0 +1,515 @@
+"""The queues of the in-process broker: routing, priorities, and returned messages.
+
+Consumers pull: a message leaves its queue when it is taken, never before, so the order of priorities is exact and a
+paused consumer holds nothing. There are no tasks and no timers: expired messages are dropped when they are met.
+
+The broker within one process: the promises of `warrener.broker.base`, without server, threads or timers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from typing import Protocol, cast
+from weakref import WeakValueDictionary
+
+from warrener.broker.base import MAX_PRIORITY, Delivery, Message, OnGone, Queue
+from warrener.broker.validation import check_publishable, full, unroutable
+from warrener.core.closeable import Closing
+from warrener.core.errors import BrokerUnavailable, Refused, Unroutable
+from warrener.messages.topology import EXCHANGES
+
+
+class Consumer(Protocol):
+    """A consumer of a queue."""
+
+    def notice(self, queue: MemoryQueue) -> None:
+        """Note that this queue may have a message."""
+        ...
+
+    def wake(self) -> bool:
+        """Let one waiting `take` look again; return whether one was waiting that can take a message."""
+        ...
+
+
+class Stored:
+    """A message in a queue, or on its way to a consumer."""
+
+    __slots__ = ("expires_at", "message", "number", "redelivered")
+
+    def __init__(self, message: Message, number: int) -> None:
+        self.message = message
+        self.number = number
+        self.redelivered = False
+        self.expires_at = _now() + message.expires.total_seconds() if message.expires is not None else None
+
+
+class MemoryQueue:
+    """One queue: a lane for each priority, each in the order of arrival."""
+
+    def __init__(self, queue: Queue, owner: object | None) -> None:
+        self.name = queue.name
+        self.owner = owner
+        self.exclusive = queue.exclusive
+        self.expires = queue.expires
+        self.declared = queue
+        self.max_length = queue.max_length
+        self.max_bytes = queue.max_bytes
+        self.refuses = queue.refuses
+        self.consumers: deque[Consumer] = deque()
+        self._lanes: list[deque[Stored]] = [deque() for _ in range(MAX_PRIORITY + 1)]
+        self._filled = 0  # bit p is set when lane p has something
+        self._length = 0
+        self._bytes = 0
+        self._unused_since = _now() if queue.expires is not None else 0.0
+
+    def __len__(self) -> int:
+        return self._length
+
+    def full_for(self, message: Message) -> bool:
+        """Tell whether a message is one too many, or too large for the rest of the room."""
+        too_long = self.max_length is not None and self._length >= self.max_length
+        return too_long or (self.max_bytes is not None and self._bytes + len(message.body) > self.max_bytes)
+
+    @property
+    def expired(self) -> bool:
+        if self.expires is None or self.consumers:
+            return False
+        return _now() - self._unused_since >= self.expires.total_seconds()
+
+    def touch(self) -> None:
+        """Count the time without consumers from now."""
+        if self.expires is not None:
+            self._unused_since = _now()
+
+    def push(self, stored: Stored) -> None:
+        """Add a message at the end of its lane."""
+        priority = stored.message.priority
+        self._lanes[priority].append(stored)
+        self._filled |= 1 << priority
+        self._length += 1
+        self._bytes += len(stored.message.body)
+        self._announce()
+
+    def put_back(self, stored: Stored) -> None:
+        """Return a message to its place: before all messages of its priority that arrived later."""
+        stored.redelivered = True
+        priority = stored.message.priority
+        lane = self._lanes[priority]
+        earlier = []
+        while lane and lane[0].number < stored.number:
+            earlier.append(lane.popleft())
+        lane.appendleft(stored)
+        lane.extendleft(reversed(earlier))
+        self._filled |= 1 << priority
+        self._length += 1
+        self._bytes += len(stored.message.body)
+        self._announce()
+
+    def pull(self) -> Stored | None:
+        """Remove and return the oldest message of the highest priority."""
+        while self._filled:
+            priority = self._filled.bit_length() - 1
+            lane = self._lanes[priority]
+            stored = lane.popleft()
+            self._length -= 1
+            self._bytes -= len(stored.message.body)
+            if not lane:
+                self._filled &= ~(1 << priority)
+            if stored.expires_at is None or stored.expires_at > _now():
+                return stored
+        return None
+
+    def wake(self) -> None:
+        """Wake one consumer that waits; in turn, so that all get their share."""
+        for _ in range(len(self.consumers)):
+            consumer = self.consumers[0]
+            self.consumers.rotate(-1)
+            if consumer.wake():
+                return
+
+    def _announce(self) -> None:
+        for consumer in self.consumers:
+            consumer.notice(self)
+        self.wake()
+
+
+def deliver(queues: Sequence[MemoryQueue], message: Message, numbers: Iterator[int]) -> None:
+    """Put a message into its queues, which drop their oldest ones to make room; raises QueueFull if one refuses."""
+    for queue in queues:
+        if queue.refuses and queue.full_for(message):
+            raise full(queue.declared)
+    for queue in queues:
+        while queue.full_for(message) and queue.pull() is not None:
+            pass
+        queue.push(Stored(message, next(numbers)))
+
+
+class MemoryNode:
+    """All queues and bindings, shared by the connections to one in-process broker."""
+
+    def __init__(self) -> None:
+        self.numbers = itertools.count(1)
+        self._queues: dict[str, MemoryQueue] = {}
+        self._bindings: dict[str, dict[tuple[str, str], None]] = {name: {} for name in EXCHANGES}  # (key, queue)
+        self._routes: dict[tuple[str, str], tuple[MemoryQueue, ...]] = {}
+
+    def __contains__(self, queue: str) -> bool:
+        known = self._queues.get(queue)
+        return known is not None and not known.expired
+
+    def declare(self, queue: Queue, owner: object) -> MemoryQueue:
+        """Make sure that a queue exists with these arguments and bindings; `owner` is the connection."""
+        known = self._queues.get(queue.name)
+        if known is not None and known.expired:
+            self.delete(known)
+            known = None
+        if known is None:
+            known = MemoryQueue(queue, owner if queue.exclusive else None)
+            self._queues[queue.name] = known
+        _check_same(known, queue, owner)
+        known.touch()
+        for exchange, key in queue.bindings:
+            self._bindings[exchange][key, queue.name] = None
+        self._routes.clear()
+        return known
+
+    def delete(self, queue: MemoryQueue) -> None:
+        """Remove a queue, its bindings and its messages."""
+        if self._queues.get(queue.name) is not queue:
+            return
+        del self._queues[queue.name]
+        for bindings in self._bindings.values():
+            for binding in [binding for binding in bindings if binding[1] == queue.name]:
+                del bindings[binding]
+        self._routes.clear()
+
+    def owned_by(self, owner: object) -> list[MemoryQueue]:
+        return [queue for queue in self._queues.values() if queue.exclusive and queue.owner is owner]
+
+    def route(self, exchange: str, key: str) -> tuple[MemoryQueue, ...]:
+        """Return the queues that a message of this exchange and routing key goes to, each once."""
+        queues = self._routes.get((exchange, key))
+        if queues is None:
+            queues = tuple(self._queues[name] for name in dict.fromkeys(self._matching(exchange, key)))
+            if queues:  # keys that lead nowhere are not remembered: their number has no end
+                self._routes[exchange, key] = queues
+        for queue in queues:
+            if queue.expired:
+                self.delete(queue)
+                return self.route(exchange, key)
+        return queues
+
+    def _matching(self, exchange: str, key: str) -> Iterator[str]:
+        if exchange == "":
+            yield from [key] if key in self._queues else []
+            return
+        kind = EXCHANGES[exchange]
+        for pattern, queue in self._bindings[exchange]:
+            if kind == "fanout" or pattern == key or (kind == "topic" and topic_matches(pattern, key)):
+                yield queue
+
+
+def topic_matches(pattern: str, key: str) -> bool:
+    """Tell whether a topic pattern fits a routing key: `*` is one word, `#` any number, dots between."""
+    reached = {0}  # how many words of the key may be matched
+    words = key.split(".") if key else []
+    for part in pattern.split(".") if pattern else []:
+        if part == "#":
+            reached = set(range(min(reached), len(words) + 1))
+        else:
+            reached = {at + 1 for at in reached if at < len(words) and part in ("*", words[at])}
+        if not reached:
+            return False
+    return len(words) in reached
+
+
+def _check_same(known: MemoryQueue, queue: Queue, owner: object) -> None:
+    if known.exclusive and queue.exclusive and known.owner is not owner:
+        raise BrokerUnavailable(f"the queue {queue.name} belongs to another connection; close that one first")
+    differences = list(_differences(known, queue))
+    if differences:
+        raise BrokerUnavailable(
+            f"the queue {queue.name} exists with other arguments: {'; '.join(differences)}; "
+            "delete it, or upgrade the other programs"
+        )
+
+
+def _differences(known: MemoryQueue, queue: Queue) -> Iterable[str]:
+    for name in ("exclusive", "expires", "max_length", "max_bytes", "refuses"):
+        is_now, wanted = getattr(known, name), getattr(queue, name)
+        if is_now != wanted:
+            yield f"{name} is {is_now}, wanted {wanted}"
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time()
+
+
+_YIELD_AFTER = 64
+"""How many calls are answered at once before other tasks of the loop get their turn."""
+
+_nodes: WeakValueDictionary[str, MemoryNode] = WeakValueDictionary()
+
+
+class MemoryBroker(Closing):
+    """A connection to an in-process broker; without a node given, to a new one of its own."""
+
+    def __init__(self, node: MemoryNode | None = None) -> None:
+        self.node = node or MemoryNode()
+        self._subscriptions: dict[MemorySubscription, None] = {}
+        self._closed = False
+        self._unyielding = 0
+
+    @classmethod
+    def connect(cls, url: str) -> MemoryBroker:
+        """Join the in-process broker of this URL; it lives as long as one connection is open."""
+        node = _nodes.get(url)
+        if node is None:
+            node = _nodes[url] = MemoryNode()
+        return cls(node)
+
+    async def declare(self, queues: Iterable[Queue]) -> Sequence[str]:
+        self._check_open()
+        declared = list(queues)
+        missing = self._missing(declared)
+        for queue in declared:
+            self.node.declare(queue, self)
+        return missing
+
+    async def publish(self, message: Message) -> None:
+        self._check_open()
+        check_publishable(message)
+        await self._yield_sometimes()
+        queues = self.node.route(message.exchange, message.routing_key)
+        if not queues and message.mandatory:
+            raise unroutable(message)
+        deliver(queues, message, self.node.numbers)
+
+    async def throw(self, messages: Sequence[Message]) -> None:
+        for message in messages:
+            with suppress(Refused, Unroutable):
+                await self.publish(message)
+
+    async def subscribe(
+        self, queues: Sequence[Queue], *, prefetch: int, lost: OnGone | None = None
+    ) -> MemorySubscription:
+        """Declare these queues and consume them. `lost` is called here only: nobody can delete one that is consumed."""
+        self._check_open()
+        missing = self._missing(queues)
+        declared = [self.node.declare(queue, self) for queue in queues]
+        if lost is not None:
+            for name in missing:
+                lost(name)
+        subscription = MemorySubscription(self.node, declared, prefetch=prefetch, closed=self._forget)
+        self._subscriptions[subscription] = None
+        return subscription
+
+    async def ready(self) -> bool:
+        return not self._closed
+
+    def trouble(self) -> str:
+        return "this connection to the in-process broker was closed" if self._closed else ""
+
+    def renew(self, why: str) -> None:
+        """Change nothing: within a process no connection can look healthy and fail."""
+
+    async def close(self) -> None:
+        self._closed = True
+        while self._subscriptions:
+            await self._subscriptions.popitem()[0].close()
+        for queue in self.node.owned_by(self):
+            self.node.delete(queue)
+
+    def _missing(self, queues: Sequence[Queue]) -> list[str]:
+        return [queue.name for queue in queues if not queue.exclusive and queue.name not in self.node]
+
+    def _forget(self, subscription: MemorySubscription) -> None:
+        self._subscriptions.pop(subscription, None)
+
+    def _check_open(self) -> None:
+        if self._closed:
+            raise BrokerUnavailable("this connection to the in-process broker was closed")
+
+    async def _yield_sometimes(self) -> None:
+        self._unyielding += 1
+        if self._unyielding >= _YIELD_AFTER:
+            self._unyielding = 0
+            await asyncio.sleep(0)
+            self._check_open()
+
+
+class MemorySubscription:
+    """A flow of deliveries from the queues of a `MemoryNode`."""
+
+    def __init__(
+        self,
+        node: MemoryNode,
+        queues: Sequence[MemoryQueue],
+        *,
+        prefetch: int,
+        closed: Callable[[MemorySubscription], object],
+    ) -> None:
+        """`closed` hears of its end."""
+        self._node = node
+        self._on_closed = closed
+        self._queues = queues
+        self._prefetch = prefetch
+        self._filled: dict[MemoryQueue, None] = {queue: None for queue in queues if len(queue)}
+        self._unsettled: dict[int, tuple[MemoryQueue, Stored]] = {}
+        self._waiting: deque[asyncio.Future[None]] = deque()
+        self._paused = False
+        self._closed = False
+        self._unyielding = 0
+        for queue in queues:
+            queue.consumers.append(self)
+
+    async def take(self, limit: int) -> Sequence[Delivery]:
+        await self._yield_sometimes()
+        while True:
+            self._check_open()
+            taken = self._pull(min(limit, self._room))
+            if taken:
+                self._unyielding += len(taken)
+                return taken
+            await self._wait()
+
+    async def settle(self, deliveries: Iterable[Delivery]) -> None:
+        for delivery in deliveries:
+            self._unsettled.pop(cast("int", delivery.tag), None)
+        self._wake_if_filled()
+
+    async def give_back(self, deliveries: Iterable[Delivery]) -> None:
+        for delivery in deliveries:
+            held = self._unsettled.pop(cast("int", delivery.tag), None)
+            if held is not None:
+                queue, stored = held
+                queue.put_back(stored)
+        self._wake_if_filled()
+
+    async def pause(self) -> None:
+        self._paused = True
+        self._pass_on()
+
+    async def resume(self) -> None:
+        self._paused = False
+        self._wake_if_filled()
+
+    async def close(self) -> None:
+        if self._closed:
+            return
+        self._closed = True
+        self._on_closed(self)
+        for queue in self._queues:
+            queue.consumers.remove(self)
+            queue.touch()
+        for queue, stored in self._unsettled.values():
+            queue.put_back(stored)
+        self._unsettled.clear()
+        for queue in self._queues:
+            if queue.exclusive:
+                self._node.delete(queue)
+        while self._waiting:
+            _finish(self._waiting.popleft())
+        self._pass_on()
+
+    def notice(self, queue: MemoryQueue) -> None:
+        self._filled[queue] = None
+
+    def wake(self) -> bool:
+        if self._paused or self._room <= 0:
+            return False
+        while self._waiting:
+            if _finish(self._waiting.popleft()):
+                return True
+        return False
+
+    @property
+    def _room(self) -> int:
+        return self._prefetch - len(self._unsettled)
+
+    def _check_open(self) -> None:
+        if self._closed:
+            raise BrokerUnavailable("this subscription was closed")
+
+    def _pull(self, limit: int) -> list[Delivery]:
+        taken: list[Delivery] = []
+        if self._paused:
+            return taken
+        while len(taken) < limit and self._filled:
+            queue = next(iter(self._filled))
+            stored = queue.pull()
+            if stored is None:
+                del self._filled[queue]
+                continue
+            number = next(self._node.numbers)
+            self._unsettled[number] = (queue, stored)
+            taken.append(_delivery(queue, stored, number))
+        self._take_turns()
+        return taken
+
+    def _take_turns(self) -> None:
+        """Let the next `take` begin at another queue, and let other subscriptions have the rest."""
+        if self._filled:
+            queue = next(iter(self._filled))
+            if len(queue):
+                queue.wake()
+            if len(self._filled) > 1:
+                del self._filled[queue]
+                self._filled[queue] = None
+
+    async def _wait(self) -> None:
+        waiting: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._waiting.append(waiting)
+        try:
+            await waiting
+        except asyncio.CancelledError:
+            if waiting.cancelled():
+                if waiting in self._waiting:  # else a waker passed it over meanwhile
+                    self._waiting.remove(waiting)
+            else:
+                self._pass_on()  # it was woken for a message that another one should have now
+            raise
+        self._unyielding = 0
+
+    def _wake_if_filled(self) -> None:
+        if self._filled:
+            self.wake()
+
+    def _pass_on(self) -> None:
+        for queue in self._queues:
+            if len(queue):
+                queue.wake()
+
+    async def _yield_sometimes(self) -> None:
+        if self._unyielding >= _YIELD_AFTER:
+            self._unyielding = 0
+            await asyncio.sleep(0)
+
+
+def _finish(waiting: asyncio.Future[None]) -> bool:
+    if waiting.done():
+        return False
+    waiting.set_result(None)
+    return True
+
+
+def _delivery(queue: MemoryQueue, stored: Stored, number: int) -> Delivery:
+    message = stored.message
+    return Delivery(
+        queue.name,
+        message.exchange,
+        message.routing_key,
+        message.kind,
+        message.body,
+        message.message_id,
+        stored.redelivered,
+        message.priority,
+        message.reply_to,
+        message.correlation_id,
+        message.headers,
+        number,
+    )

@@ -1,0 +1,51 @@
+"""Settings that can change while programs run.
+
+The configuration of the deployment goes before each program's own settings. All programs of a process share it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import lru_cache
+from typing import TypeVar
+
+from warrener.config.base import CommonSettings
+
+LIVE = frozenset(
+    {
+        "log", "backlog", "workers_most", "order_timeout", "alert_window", "alert_backlog", "alert_stuck",
+        "keep_runs", "old_runs", "keep_archive", "keep_evidence", "keep_folders", "keep_logs",
+        "honour_load", "load_from", "load_full", "memory_from", "memory_full", "site_lost_after",
+    }
+)  # fmt: skip
+"""The names of these settings."""
+
+S = TypeVar("S", bound=CommonSettings)
+
+_configured: dict[str, str] = {}
+
+
+def configure(values: Mapping[str, str]) -> bool:
+    """Let these configured values hold, in place of all earlier ones; return whether anything changes."""
+    wanted = {name: value for name, value in values.items() if name in LIVE}
+    if wanted == _configured:
+        return False
+    _configured.clear()
+    _configured.update(wanted)
+    return True
+
+
+def live(settings: S) -> S:
+    """Return the present settings. Ask again at every use, because an old answer may be outdated."""
+    return overlaid(settings, _configured)
+
+
+def overlaid(settings: S, values: Mapping[str, str]) -> S:
+    """Return the settings with these values in place of their own; raises ValidationError."""
+    return _with(settings, tuple(sorted(values.items()))) if values else settings
+
+
+@lru_cache(maxsize=16)
+def _with(settings: S, configured: tuple[tuple[str, str], ...]) -> S:
+    own = {name: value for name, value in configured if name in type(settings).model_fields}
+    return type(settings).model_validate({**vars(settings), **own})

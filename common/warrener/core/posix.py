@@ -1,0 +1,72 @@
+"""How Warrener runs the shell scripts that users and administrators write.
+
+The one spelling of a path, which is used wherever paths are compared.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+POSIX_SHEBANG = "#!/bin/sh\n"
+"""The first line of a script that keeps running after a command has failed."""
+
+_STRICT_BASH = ("bash", "-e", "-o", "pipefail", "-c")
+_FIND_BASH = """\
+for bash in bash /bin/bash; do
+  command -v "$bash" >/dev/null && exec "$bash" "$@"
+done
+echo "warrener: warning: this host has no bash, so /bin/sh runs the script and may ignore a failure inside a pipeline.\
+ Install bash, or begin the script with #!/bin/sh." >&2
+(set -o pipefail) 2>/dev/null && exec /bin/sh "$@"
+shift 3
+exec /bin/sh -e "$@"
+"""
+
+
+def script_command(script: str) -> list[str]:
+    """Return the command that runs a script.
+
+    Args:
+        script: The text of the script. A first line such as `#!/bin/sh` chooses its interpreter and that
+            interpreter's options. Without one, bash runs it with `-e` and `pipefail`.
+
+    Returns:
+        The program and its arguments. The last two are `-c` and the script.
+
+    Raises:
+        ValueError: The `#!` line names no interpreter.
+    """
+    if not script.startswith("#!"):
+        return [*_STRICT_BASH, script]
+    interpreter = script[2:].partition("\n")[0].split()
+    if not interpreter:
+        raise ValueError("the #! line of the script names no interpreter; write for example #!/bin/sh")
+    return [*interpreter, "-c", script]
+
+
+def with_shell_fallback(argv: Sequence[str]) -> Sequence[str]:
+    """Let the default command of a script also work on a host without bash.
+
+    The choice is made when the command starts, because only the host that runs it knows which shells it has.
+
+    Args:
+        argv: Any command. Only the default command of `script_command` is changed.
+
+    Returns:
+        A command that runs bash if it exists, and otherwise prints a warning and runs `/bin/sh -e`.
+    """
+    if tuple(argv[:-1]) != _STRICT_BASH:
+        return argv
+    return ("/bin/sh", "-c", _FIND_BASH, "sh", *argv[1:])
+
+
+def normalize_path(path: str) -> str:
+    """Return a POSIX path without `.` components, repeated slashes or a trailing slash.
+
+    Args:
+        path: A relative or absolute path. `..` components are kept, because resolving them needs the file system.
+
+    Returns:
+        The normalized path; empty for the current directory.
+    """
+    return "/" * path.startswith("/") + "/".join(part for part in path.split("/") if part not in ("", "."))

@@ -1,0 +1,63 @@
+"""Many rows as one parameter, so that the text of a statement does not depend on the number of rows.
+
+On PostgreSQL a derived table over `unnest` of one array per column, on SQLite one over `json_each` of a JSON array.
+Either keeps the statement cache small and a batch of a thousand rows one round trip.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from functools import lru_cache
+from typing import Any
+
+from sqlalchemy import ColumnElement, Connection, FromClause, Text, bindparam, column, func, select
+from sqlalchemy.dialects.postgresql import ARRAY
+from sqlalchemy.types import TypeEngine
+
+from warrener.core.json_utils import compact
+
+
+class Rows:
+    """A table of values with named, typed columns."""
+
+    def __init__(self, dialect: str, columns: Mapping[str, TypeEngine[Any]]) -> None:
+        self._dialect = dialect
+        self._names = tuple(columns)
+        self.table: FromClause = _unnested(columns) if dialect == "postgresql" else _from_json(columns)
+
+    def bind(self, rows: Iterable[Sequence[Any]]) -> dict[str, Any]:
+        """Return the parameters for these rows, values in the order of the columns."""
+        if self._dialect != "postgresql":
+            return {"rows": compact([list(row) for row in rows])}
+        by_column = list(zip(*rows, strict=True)) or [()] * len(self._names)
+        return {f"rows_{name}": list(values) for name, values in zip(self._names, by_column, strict=True)}
+
+
+@lru_cache
+def texts(dialect: str) -> Rows:
+    """Return rows of one column, `text`."""
+    return Rows(dialect, {"text": Text()})
+
+
+def one_of(
+    connection: Connection, column_: ColumnElement[Any], values: Iterable[str]
+) -> tuple[ColumnElement[bool], dict[str, Any]]:
+    """Return the condition that a column has one of these texts, however many they are, and its parameters."""
+    given = texts(connection.dialect.name)
+    return column_.in_(select(given.table.c.text)), given.bind((one,) for one in values)
+
+
+def _unnested(columns: Mapping[str, TypeEngine[Any]]) -> FromClause:
+    arrays = [bindparam(f"rows_{name}", type_=ARRAY(type_)) for name, type_ in columns.items()]
+    table = func.unnest(*arrays).table_valued(*(column(name, type_) for name, type_ in columns.items()), name="v")
+    return table.render_derived()
+
+
+def _from_json(columns: Mapping[str, TypeEngine[Any]]) -> FromClause:
+    each = func.json_each(bindparam("rows")).table_valued("value", name="j")
+    return select(
+        *(
+            func.json_extract(each.c.value, f"$[{place}]", type_=type_).label(name)
+            for place, (name, type_) in enumerate(columns.items())
+        )
+    ).subquery("v")

@@ -1,1 +1,0 @@
-"""The ready-made adapters: for frameworks with a command line, and for jobs by HTTP."""

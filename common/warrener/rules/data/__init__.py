@@ -1,1 +1,0 @@
-"""The rules of data sets, circuits and lent urgency."""

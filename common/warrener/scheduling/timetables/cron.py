@@ -1,0 +1,204 @@
+"""Cron lines. cronsim reads their fields; forms that people often mean otherwise are refused here, or warned of.
+
+Sets of days, with a bit for each day of the years that schedules know.
+
+So the next day of a set is found at a fixed cost, however rare it is, and a set that never comes is simply empty.
+"""
+
+from __future__ import annotations
+
+from array import array
+from calendar import monthrange
+from collections.abc import Callable, Container, Sequence
+from dataclasses import dataclass
+from datetime import UTC, date, datetime
+from enum import IntEnum
+from functools import cache, lru_cache
+from typing import Literal, NamedTuple
+
+from cronsim import CronSim, CronSimError
+from cronsim.cronsim import Field
+
+from warrener.core.timezones import DAY, YEARS
+from warrener.core.validation import printable
+
+FIRST_DAY, LAST_DAY = date(YEARS[0], 1, 1), date(YEARS[-1], 12, 31)
+_LENGTH = (LAST_DAY - FIRST_DAY).days + 1
+
+
+class Direction(IntEnum):
+    """The direction of a search in time."""
+
+    LATER = 1
+    EARLIER = -1
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class Days:
+    """A set of days. The lowest bit is that of `FIRST_DAY`."""
+
+    bits: int = 0
+
+    @classmethod
+    def between(cls, first: date, last: date) -> Days:
+        """Return the days from one to another, both included."""
+        return cls((2 << (last - FIRST_DAY).days) - (1 << (first - FIRST_DAY).days))
+
+    @classmethod
+    def monthly(cls, months: Container[int], holds: Callable[[date], bool]) -> Days:
+        """Return the days of some months for which a rule holds; it sees only weekdays and places in the month."""
+        forms: dict[tuple[int, int], str] = {}
+        digits = []
+        for first, form in _months():
+            if form not in forms:
+                forms[form] = "".join("01"[holds(first + n * DAY)] for n in range(form[1]))
+            digits.append(forms[form] if first.month in months else "0" * form[1])
+        return cls(int("".join(digits)[::-1], 2))
+
+    def __bool__(self) -> bool:
+        return bool(self.bits)
+
+    def __contains__(self, day: date) -> bool:
+        return day >= FIRST_DAY and bool(self.bits >> (day - FIRST_DAY).days & 1)
+
+    def __or__(self, other: Days) -> Days:
+        return Days(self.bits | other.bits)
+
+    def __and__(self, other: Days) -> Days:
+        return Days(self.bits & other.bits)
+
+    def __sub__(self, other: Days) -> Days:
+        return Days(self.bits & ~other.bits) if other else self
+
+    def nearest(self, day: date, direction: Direction) -> date | None:
+        """Return this day if it is in the set, else the next one of the set in a direction."""
+        place = (day - FIRST_DAY).days
+        if self is EVERY_DAY and 0 <= place < _LENGTH:
+            return day
+        if direction is Direction.EARLIER:
+            earlier = self.bits & ((1 << max(0, min(place + 1, _LENGTH))) - 1)
+            return FIRST_DAY + (earlier.bit_length() - 1) * DAY if earlier else None
+        later = self.bits >> (place := max(0, place))
+        return FIRST_DAY + (place + (later & -later).bit_length() - 1) * DAY if later else None
+
+    def shifted(self, closed: Days, direction: Direction) -> Days:
+        """Return the set with each of its closed days moved to the nearest open one."""
+        if direction is Direction.EARLIER:
+            return _mirrored(_mirrored(self).shifted(_mirrored(closed), Direction.LATER))
+        carried = Days(closed.bits + (self & closed).bits)  # the carry runs through closed days to the first open one
+        return ((self | carried) - closed) & EVERY_DAY
+
+
+EVERY_DAY = Days.between(FIRST_DAY, LAST_DAY)
+
+
+def _mirrored(days: Days) -> Days:
+    return Days(int(f"{days.bits:0{_LENGTH}b}"[::-1], 2))
+
+
+@cache
+def _months() -> list[tuple[date, tuple[int, int]]]:
+    """Return the first day of each month, with its weekday and the length of the month."""
+    return [(date(year, month, 1), monthrange(year, month)) for year in YEARS for month in range(1, 13)]
+
+
+DayFields = Literal["either", "both"]
+"""Which of its two day fields a day has to match."""
+
+_NICKNAMES = {
+    "@hourly": "0 * * * *", "@daily": "0 0 * * *", "@midnight": "0 0 * * *", "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *", "@yearly": "0 0 1 1 *", "@annually": "0 0 1 1 *",
+}  # fmt: skip
+_ANY_TIME = datetime(2000, 1, 1, tzinfo=UTC)
+
+
+class _Column(NamedTuple):
+    field: Field
+    name: str
+    values: range
+    unit: str = ""  # as `every` has it
+
+
+_MINUTE, _HOUR, _DAY, _MONTH, _WEEKDAY = _COLUMNS = (
+    _Column(Field.MINUTE, "minute", range(60), "m"),
+    _Column(Field.HOUR, "hour", range(24), "h"),
+    _Column(Field.DAY, "day of the month", range(1, 32), "d"),
+    _Column(Field.MONTH, "month", range(1, 13)),
+    _Column(Field.DOW, "day of the week", range(7), "d"),
+)
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Cron:
+    """A cron line. `minutes` count from midnight and are sorted; `either` and `both` are the readings of its days."""
+
+    minutes: Sequence[int]
+    is_hourly: bool
+    """Whether it allows all hours, and so follows real time."""
+    either: Days
+    both: Days
+    warnings: tuple[str, ...]
+
+    @property
+    def is_ambiguous(self) -> bool:
+        """Whether both day fields are restricted."""
+        return self.either != self.both
+
+
+@lru_cache(maxsize=2048)
+def read_cron(text: str) -> Cron:
+    """Read a line of five fields, or a nickname such as `@daily`; raises ValueError, which says what to write."""
+    if text.strip().lower() == "@reboot":
+        raise ValueError("a schedule has no reboot; start the workflow with `warrener schedules trigger`")
+    fields = _NICKNAMES.get(text.strip().lower(), text).upper().split()
+    if len(fields) != len(_COLUMNS):
+        says = f"a cron line has five fields (minute, hour, day, month, weekday), and this one has {len(fields)}"
+        raise ValueError(says + "; for seconds, write `every: 30s`" * (len(fields) > len(_COLUMNS)))
+    terms = [(column, term) for column, field in zip(_COLUMNS, fields, strict=True) for term in field.split(",")]
+    listed = {column for column, field in zip(_COLUMNS, fields, strict=True) if "," in field}
+    for column, term in terms:
+        _check(column, term, is_alone=column not in listed)
+    times = CronSim(f"{fields[0]} {fields[1]} * * *", _ANY_TIME)
+    minutes = array("H", sorted(60 * hour + minute for hour in times.hours for minute in times.minutes))
+    warnings = tuple(filter(None, (_uneven(column, term) for column, term in terms if column not in listed)))
+    return Cron(minutes, len(times.hours) == len(_HOUR.values), *_days(*fields[2:]), warnings)
+
+
+@lru_cache(maxsize=256)
+def _days(of_month: str, months: str, of_week: str) -> tuple[Days, Days]:
+    """Return the days that match either day field, and those that match both."""
+    if (of_month, months, of_week) == ("*", "*", "*"):
+        return EVERY_DAY, EVERY_DAY
+    line, named = CronSim(f"0 0 {of_month} * {of_week}", _ANY_TIME), CronSim(f"0 0 * {months} *", _ANY_TIME).months
+    by_date, by_weekday = Days.monthly(named, line.match_dom), Days.monthly(named, line.match_dow)
+    is_free = line.days >= {*_DAY.values} or Days.monthly(_MONTH.values, line.match_dow) == EVERY_DAY
+    both = by_date & by_weekday
+    return both if is_free else by_date | by_weekday, both
+
+
+def _check(column: _Column, term: str, *, is_alone: bool) -> None:
+    span, _, step = term.partition("/")
+    first, dash, last = span.partition("-")
+    low, high, shown = column.values[0], column.values[-1], printable(term)
+    try:
+        if dash and column.field.int(first) > column.field.int(last):
+            raise ValueError(f"the range {shown} is reversed; write {first}-{high},{low}-{last}")
+        column.field.parse(term)
+    except CronSimError:
+        raise ValueError(f"'{shown}' is no {column.name}: write {low} to {high}, *, a range, or a list") from None
+    if step and span != "*" and not dash:
+        raise ValueError(f"{shown} has a step after a single value; write a range, as {low}-{high}/{step}")
+    if step and int(step) > len(column.field.parse(span)) and (is_alone or column is not _DAY):
+        advice = f"; write `every: {step}{column.unit}`" if column.unit and not dash else ""
+        raise ValueError(f"the step of {shown} is larger than its range{advice}")
+
+
+def _uneven(column: _Column, term: str) -> str | None:
+    """Return the warning of a step that does not divide its range."""
+    span, _, step = term.partition("/")
+    is_whole = span in ("*", f"{column.values[0]}-{column.values[-1]}")
+    if not is_whole or not step or not (rest := len(column.values) % int(step)):
+        return None
+    units = f"{column.name.split()[0]}s"
+    gaps = "begins anew in each month" if column is _DAY else f"leaves gaps of {step} and {rest} {units}"
+    return f"{term} {gaps}" + f"; for even gaps, write `every: {step}{column.unit}`" * bool(column.unit)

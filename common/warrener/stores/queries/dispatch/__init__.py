@@ -1,1 +1,0 @@
-"""Queries over the rows of the dispatcher."""

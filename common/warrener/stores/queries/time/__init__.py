@@ -1,1 +1,0 @@
-"""Queries over schedules and their fires."""

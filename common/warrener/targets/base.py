@@ -1,0 +1,372 @@
+"""A target is the place where a job really runs: this host, a container, an SSH host, Slurm.
+
+The promises of an implementation:
+
+* `start` returns once the attempt's intent is on disk at the target, and a process or a batch system there has the
+  attempt. Starting an attempt again returns the present one: it never runs twice.
+* Started jobs outlive the worker. `found` lists them after a restart, and `look` reports them as before.
+* `look` asks about all jobs at once, and reports an end again until it is forgotten. A target that does not answer
+  never means an end.
+* `before` and `after` of a job are parts of it: all promises hold for the parts together.
+* The job is ended, with its whole process tree, when its timeout runs out, and where the target holds leases (`Leased`)
+  with its lease, even if the worker is frozen or dead; `Ended.stopped` says which it was.
+* `forget` removes the files of an attempt, once its report is safe.
+
+The place of a target's files is its own affair: `recorded` reads them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import PurePath
+from typing import Literal, NamedTuple, Protocol, runtime_checkable
+
+from warrener.core.ids import AttemptRef
+
+AFTER_S = 300.0
+"""How long the command after the main one may run, unless the job says it."""
+
+
+class Before(NamedTuple):
+    """A command that runs before a job's main one, which does not run if this one fails.
+
+    With the exit code `skip_exit`, `after` does not run either.
+    """
+
+    argv: Sequence[str]
+    skip_exit: int | None = None
+
+
+class After(NamedTuple):
+    """A command that runs after a job's main one, in a time of its own; `always`: also if `before` has failed.
+
+    WARRENER_MAIN_STATE tells it how the main one ended (`succeeded`, `failed`, `timeout`, `skipped`), and
+    WARRENER_MAIN_EXIT its exit code.
+    """
+
+    argv: Sequence[str]
+    timeout_s: float = AFTER_S
+    always: bool = False
+
+
+class Checkpoint(NamedTuple):
+    """How a job saves its state: `signal` asks the main command for that, every `every_s` and when its time is over.
+
+    Then it has `grace_s` to do so before it is ended.
+    """
+
+    signal: int
+    grace_s: float
+    every_s: float | None = None
+
+
+class Resources(NamedTuple):
+    """The resources that a job asks for; None: as they come."""
+
+    cpus: float | None = None
+    memory_bytes: int | None = None
+    gpus: int | None = None
+    disk_bytes: int | None = None
+    nodes: int | None = None
+    """Memory, GPUs and disk are those of each node. A target without a batch system refuses more than one."""
+    tasks: int | None = None
+    """The processes of a parallel program, each with `cpus`. A target without a batch system refuses more than one."""
+
+
+AS_THEY_COME = Resources()
+
+
+class Used(NamedTuple):
+    """The resources that a job has used, with all of its processes. None: the target cannot measure that."""
+
+    memory_bytes: int | None = None
+    """The most memory at a time."""
+    cpu_s: float | None = None
+    read_bytes: int | None = None
+    """From disks; what the host had in memory already does not count."""
+    written_bytes: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Job:
+    """A command to run.
+
+    `argv` is never given to a shell.
+
+    `folder` is its working directory, a path where it runs. `secrets` names variables whose values are fetched at
+    launch and never written down. About `keep_bytes` of its output are kept: the first half and the newest half.
+    """
+
+    argv: Sequence[str]
+    folder: PurePath
+    files: Mapping[str, str] = field(default_factory=dict)
+    """The files that it brings along, by paths below its folder; written before the command runs."""
+    directories: Sequence[str] = ()
+    """Directories below its working directory that are created before the command runs."""
+    env: Mapping[str, str] = field(default_factory=dict)
+    secrets: Mapping[str, str] = field(default_factory=dict)
+    timeout_s: float | None = None
+    lease_until_s: float = float("inf")
+    """On the boot-time clock of this host; only targets that are `Leased` heed it."""
+    keep_bytes: int = 64 * 1024 * 1024
+    grace_s: float = 5.0
+    """How long after SIGTERM until SIGKILL."""
+    before: Before | None = None
+    """It shares the timeout of the main command."""
+    after: After | None = None
+    checkpoint: Checkpoint | None = None
+    resources: Resources = AS_THEY_COME
+    """The resources that it may use. A target holds the job to those that it can."""
+    options: Mapping[str, str] = field(default_factory=dict)
+    """Its options for a batch system, such as a partition. A target without one refuses the job."""
+
+
+@dataclass(frozen=True, slots=True)
+class Started:
+    """A job that a target holds. `note` is the text given to `start`, word for word."""
+
+    ref: AttemptRef
+    note: str
+    lease_until_s: float | None = None
+    """The lease at the time of the look, for a worker that takes the job back; None if the target holds no leases."""
+
+
+class Postponed(NamedTuple):
+    """The target cannot take a job now: the job was not started, and has not failed. `why` is a sentence for people."""
+
+    why: str
+    again_s: float
+
+
+class OutOfReach(Postponed):
+    """The target cannot even be asked; this counts for its circuit."""
+
+    __slots__ = ()
+
+
+FULL = Postponed("waits for room: the disk or our quota is full there; see `warrener targets clean`", 30.0)
+"""The answer of a cluster, or of a host behind SSH: no other worker has another disk for its jobs."""
+
+
+class Seen(NamedTuple):
+    """A job that has not ended: it waits at the target (`reason` says for what), or runs."""
+
+    phase: Literal["waiting", "running"]
+    reason: str = ""
+
+
+class PartEnd(NamedTuple):
+    """How one part of a job ended. `trouble` is `timeout`, or says why it could not be started."""
+
+    part: Literal["before", "main", "after"]
+    exit_code: int
+    trouble: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Ended:
+    """How a job ended. `exit_code` is the command's, negative for the signal that killed it (as in subprocess).
+
+    If `before` kept the command from running, this is the end of `before`.
+    """
+
+    exit_code: int
+    seconds: float
+    stopped: Literal["timeout", "lease", "orphaned", "cancelled", "not yours", "refused"] | None = None
+    """`refused`: its place will never run it as it is; `error` says why, and what to change."""
+    error: str | None = None
+    """Why the command could not be started at all (no such command, no permission)."""
+    parts: Sequence[PartEnd] = ()
+    """The ends of all parts that have run, if the job has more than one."""
+    out_of_memory: bool = False
+    """Whether the kernel has killed a process of the job for want of memory, by its own count."""
+    used: Used | None = None
+
+
+class Lost(NamedTuple):
+    """A job whose end will never be known, and of which nothing is left, for example after a restart of its host."""
+
+    why: str
+    by_its_place: bool = False
+    """Whether the place lost it for sure, and not the job itself: its node has failed, say."""
+
+
+NEVER_BEGAN = Lost("it was ended before it began")
+"""The end of a job that was stopped while it waited: it has recorded nothing."""
+
+
+class CannotTell(NamedTuple):
+    """The target does not answer; the job may be in any state."""
+
+    why: str
+
+
+State = Seen | Ended | Lost | CannotTell
+
+
+class Piece(NamedTuple):
+    """A piece of a job's output. `missing`: how many bytes of its stream before it were not kept."""
+
+    stream: Literal["stdout", "stderr"]
+    data: bytes
+    missing: int = 0
+
+
+class Recorded(Protocol):
+    """The output of a job, on both streams in the order of reading, and its result.
+
+    Every method may wait for a disk or a network: call it in a thread. Each raises Unavailable while the place of the
+    job cannot be reached, and can be repeated then.
+    """
+
+    def read(self, most: int) -> Sequence[Piece]:
+        """Return the new output, up to this many bytes; empty if there is none, or if it cannot be read."""
+        ...
+
+    def skip(self, all_but: int) -> None:
+        """Leave out all but about the last bytes of this number."""
+        ...
+
+    def output(self, most: int) -> bytes | None:
+        """Return up to this many bytes of the job's file WARRENER_OUTPUT; None without it.
+
+        Raises OSError when it cannot be read: the job owns the file, and may have put anything in its place.
+        """
+        ...
+
+    def progress(self) -> str:
+        """Return the last whole line of the job's file WARRENER_PROGRESS; empty without one."""
+        ...
+
+
+class Target(Protocol):
+    """A place that runs commands."""
+
+    async def start(self, ref: AttemptRef, job: Job, *, note: str) -> Started | Postponed:
+        """Start a job, or return the running one if it was started before.
+
+        `note` is kept with it (JSON of the order and token).
+
+        Among its variables are WARRENER_OUTPUT, a path where it may write its output, and WARRENER_PROGRESS, one where
+        it may write lines that say how far it is.
+
+        Raises TaskFailed: REFUSED when the job's files cannot be what they are, ERROR when nothing can be started.
+        """
+        ...
+
+    async def look(self, jobs: Collection[Started], within_s: float) -> Mapping[AttemptRef, State]:
+        """Return the state of each job, as soon as one of them has ended, or after this many seconds.
+
+        A target whose jobs wait there also returns when one of them has begun.
+
+        With 0 seconds this waits only for the details of ended jobs.
+        """
+        ...
+
+    def recorded(self, job: Started) -> Recorded:
+        """Return a reader of the job's output and result, from their beginning; it does not wait."""
+        ...
+
+    async def end(self, job: Started, reason: Literal["cancelled", "not yours"]) -> None:
+        """Ask for the end of the whole process tree; `look` reports when it is gone. An ended job stays as it is."""
+        ...
+
+    async def found(self) -> Sequence[Started]:
+        """Return the jobs that were started and not forgotten, running or ended; a damaged one hides no other."""
+        ...
+
+    async def forget(self, job: Started) -> None:
+        """Remove the files of an attempt that has ended, or was never started."""
+        ...
+
+
+@runtime_checkable
+class Leased(Protocol):
+    """A target that ends jobs whose lease runs out, so that no job outlives its worker's word."""
+
+    async def extend(self, job: Started, lease_until_s: float) -> None:
+        """Move the lease; no effect once the job has ended. After a failure the job ends with its present lease."""
+        ...
+
+
+class JobFile(NamedTuple):
+    """A file of a job, a folder, or a link, by its name below the job's folder. `mode` has its permissions."""
+
+    name: str
+    kind: Literal["file", "folder", "link"]
+    mode: int = 0
+    size_bytes: int = 0
+    sha256: str = ""
+    link: str = ""
+    """Where a link leads."""
+
+
+class NoRoom(OSError):
+    """The disk of a target, or the quota of its account, has no room for the files of a job now."""
+
+
+@runtime_checkable
+class Elsewhere(Protocol):
+    """A target whose jobs do not see the files of the worker's host.
+
+    It has a cache of files by their digests. Those of an attempt stay in it until the attempt is forgotten. `folder` is
+    the own folder of an attempt there. All methods may raise OSError; after NoRoom, that folder is gone.
+    """
+
+    async def fill(self, folder: PurePath, files: Sequence[JobFile]) -> Collection[str]:
+        """Put files from the cache into a folder, each checked; return the digests of those that it does not have.
+
+        The folder is complete only after a call that returns none.
+        """
+        ...
+
+    async def put(self, folder: PurePath, file: JobFile, source: int, sent: Callable[[int], None]) -> None:
+        """Bring a file from a descriptor into the cache, whole and checked; `sent` hears how many bytes are there.
+
+        A file travels once, however many ask for that at a time, and goes on where an earlier life has left it.
+        """
+        ...
+
+    async def keep(self, folder: PurePath, names: Sequence[str]) -> Sequence[JobFile]:
+        """Return what has these names in a folder, and keep it in the cache.
+
+        Raises TaskFailed as `warrener.fs.job_files.found` does.
+        """
+        ...
+
+    def get(self, folder: PurePath, file: JobFile) -> AsyncIterator[bytes]:
+        """Read a file from a folder there."""
+        ...
+
+
+class Words(NamedTuple):
+    """The last words of a worker at the place of its jobs. `token`: how often its name was taken there; 0: never."""
+
+    token: int
+    said: str
+    silent_s: float = 0.0
+    """How old they are, by the clock of the file system."""
+
+
+@runtime_checkable
+class KeepersPlace(Protocol):
+    """A place of jobs that several workers with one name can reach: it lets only one of them act, its keeper.
+
+    The others stand by. All methods may raise OSError.
+    """
+
+    async def hear(self, host: str) -> Words:
+        """Return the last words of the keeper, and note that a worker of this host stands by; empty: it does not."""
+        ...
+
+    async def take(self, token: int) -> bool:
+        """Become the keeper if this is the next number, and nobody else has taken it; return whether that is so."""
+        ...
+
+    async def tell(self, said: str) -> Sequence[str]:
+        """Leave the words of the keeper; return the hosts of the workers that stand by.
+
+        Raises Fenced if another worker is the keeper by now.
+        """
+        ...

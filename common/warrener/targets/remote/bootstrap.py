@@ -1,0 +1,99 @@
+"""The program for the other host, with all modules that it needs, and its start there.
+
+It is sent once for each of its versions, and kept in the folder of the target under its digest. The host only has to
+have Python 3.11 or newer. Each module is checked at each start: clusters purge old files from their scratch disks.
+"""
+
+from __future__ import annotations
+
+import io
+import tarfile
+from collections.abc import Mapping
+from functools import cache
+from hashlib import sha256
+from importlib.util import find_spec
+from pathlib import Path
+from typing import NamedTuple
+
+from warrener.targets.remote.codec import MARK
+
+_OURS = (
+    "__init__.py", "errors.py", "ids.py", "target.py", "files/*.py", "values/__init__.py", "values/sizes.py",
+    "targets/*.py", "targets/batch/*.py", "targets/batch/systems/*.py", "targets/remote/__init__.py",
+    "targets/remote/answering.py", "targets/remote/cached_files.py", "targets/remote/serve.py",
+    "targets/remote/run_folders.py", "targets/remote/survey.py", "targets/remote/wire.py",
+    "environments/__init__.py", "environments/completeness.py", "environments/uses.py", "housekeeping/__init__.py",
+    "housekeeping/cleaner.py", "housekeeping/cleaning.py", "housekeeping/leftovers.py", "housekeeping/retention.py",
+)  # fmt: skip
+
+START = f"""
+import hashlib, importlib, io, json, os, pathlib, sys, tarfile
+asked, answer = sys.stdin.buffer, sys.stdout.buffer
+def say(word):
+    answer.write({MARK!r} + word + b"\\n"); answer.flush()
+def is_whole(file, digest):
+    return file.is_file() and hashlib.sha256(file.read_bytes()).hexdigest() == digest
+said = json.loads(asked.readline().decode())
+if sys.version_info < (3, 11):
+    say(b"old %d.%d" % sys.version_info[:2]); sys.exit(1)
+root = pathlib.Path(said["root"])
+place = root / "bin" / said["digest"]
+try:
+    if said.get("is_there"):
+        root.stat()
+    wrong = [name for name, digest in said["modules"].items() if not is_whole(place / name, digest)]
+    if wrong:
+        say(b"send")
+        packed = tarfile.open(fileobj=io.BytesIO(asked.read(int(asked.readline()))))
+        for folder in (root, place):
+            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        for name in wrong:
+            (place / name).parent.mkdir(parents=True, exist_ok=True)
+            new = place / (".new-" + os.urandom(8).hex())
+            try:
+                new.write_bytes(packed.extractfile(name).read())
+                new.replace(place / name)
+            finally:
+                new.unlink(missing_ok=True)
+except OSError as error:
+    say(b"broken " + str(error).encode()); sys.exit(1)
+say(b"ready")
+sys.path.insert(0, str(place))
+importlib.import_module(said.get("program", "warrener.targets.remote.target_server")).main(said)
+"""
+"""The code that the other Python runs: it takes the program in, if it is new, and becomes it.
+
+It reads all that is sent before it gives up, or the sender would see a broken pipe in place of the reason.
+"""
+
+
+class PackedProgram(NamedTuple):
+    """The program as a tar, with its digest, and those of its modules by their paths."""
+
+    tar: bytes
+    digest: str
+    modules: Mapping[str, str]
+
+
+@cache
+def packed() -> PackedProgram:
+    """Pack the program."""
+    buffer, modules = io.BytesIO(), {}
+    with tarfile.open(fileobj=buffer, mode="w") as tar:
+        ours, theirs = _folder_of("warrener"), _folder_of("structlog")
+        files = [(ours, path) for pattern in _OURS for path in sorted(ours.glob(pattern))]
+        files += [(theirs, path) for path in sorted(theirs.glob("*.py"))]
+        for root, path in files:
+            data = path.read_bytes()
+            entry = tarfile.TarInfo(str(path.relative_to(root.parent)))
+            entry.size, entry.mode = len(data), 0o600
+            tar.addfile(entry, io.BytesIO(data))
+            modules[entry.name] = sha256(data).hexdigest()
+    return PackedProgram(buffer.getvalue(), sha256(buffer.getvalue()).hexdigest()[:32], modules)
+
+
+def _folder_of(package: str) -> Path:
+    spec = find_spec(package)
+    assert spec is not None
+    assert spec.origin is not None
+    return Path(spec.origin).parent

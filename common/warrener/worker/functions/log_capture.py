@@ -1,0 +1,273 @@
+"""The log of a call has everything that its function prints or logs: the context names the call.
+
+While a worker of calls runs, `sys.stdout`, `sys.stderr` and a handler of `logging` ask the context which call prints.
+All other output goes its usual way. The context follows a call into its thread, into asyncio tasks and
+`asyncio.to_thread`; a `threading.Thread` of the function's own begins with an empty one.
+
+The output of an isolated function's process and its children: two pipes that the event loop reads.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import codecs
+import io
+import logging
+import os
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from typing import Any, Literal, Self
+
+from warrener.worker.executor import Assignment, Log
+
+Stream = Literal["stdout", "stderr"]
+
+printing: ContextVar[Assignment | None] = ContextVar("printing", default=None)
+"""The attempt whose function runs in this context."""
+
+FORMAT = "%(levelname)s %(name)s: %(message)s"
+
+_MOST_WAITING = 1024 * 1024
+"""How many characters may wait: beyond that, the thread that prints waits for the event loop."""
+_PATIENCE_S = 5.0
+
+
+class _Way:
+    """The way from any thread in which a function prints to the log of its attempt, which lives on the event loop."""
+
+    def __init__(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._thread = threading.get_ident()
+        self._waiting: list[tuple[Assignment, Stream, str]] = []
+        self._size = 0
+        self._changed = threading.Condition()
+
+    def take(self, assignment: Assignment, stream: Stream, text: str) -> None:
+        if threading.get_ident() == self._thread:
+            assignment.log(stream, text)
+            return
+        with self._changed:
+            if self._size > _MOST_WAITING:
+                self._changed.wait(_PATIENCE_S)
+            self._waiting.append((assignment, stream, text))
+            self._size += len(text)
+            if len(self._waiting) == 1:
+                with suppress(RuntimeError):  # the loop is closed: no worker keeps the log any more
+                    self._loop.call_soon_threadsafe(self._hand_over)
+
+    def catch_up(self) -> None:
+        if self._waiting and threading.get_ident() == self._thread:
+            self._hand_over()
+
+    def _hand_over(self) -> None:
+        with self._changed:
+            waiting, self._waiting, self._size = self._waiting, [], 0
+            self._changed.notify_all()
+        for assignment, stream, text in waiting:
+            assignment.log(stream, text)
+
+
+class _LogStream:
+    """A stream that keeps the output of a call as its task's log.
+
+    In all else it is the stream that was there before.
+    """
+
+    def __init__(self, way: _Way, name: Stream, real: Any) -> None:
+        self._way, self._name, self._real = way, name, real
+
+    def write(self, text: str) -> int:
+        assignment = printing.get()
+        if assignment is None or not isinstance(text, str):
+            return int(self._real.write(text))
+        if text:
+            self._way.take(assignment, self._name, text)
+        return len(text)
+
+    def writelines(self, lines: Any) -> None:
+        for line in lines:
+            self.write(line)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Stay open: others print here as well."""
+        self._real.flush()
+
+    @property
+    def buffer(self) -> Any:
+        return self._real.buffer if printing.get() is None else _Bytes(self)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._real, name)
+
+
+class _Bytes(io.RawIOBase):
+    """Takes the bytes that a call writes."""
+
+    def __init__(self, printed: _LogStream) -> None:
+        super().__init__()
+        self._printed = printed
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, data: Any) -> int:
+        self._printed.write(bytes(data).decode(errors="replace"))
+        return len(data)
+
+
+class _Logged(logging.Handler):
+    """Writes the log records of a call into its task's log."""
+
+    def __init__(self, way: _Way) -> None:
+        super().__init__()
+        self._way = way
+        self.setFormatter(logging.Formatter(FORMAT))
+        # Filters come before the lock, which a call may hold while it waits for the worker's loop.
+        self.addFilter(lambda record: not _is_no_call(record))
+
+    def emit(self, record: logging.LogRecord) -> None:
+        assignment = printing.get()
+        if assignment is not None:
+            try:
+                self._way.take(assignment, "stderr", f"{self.format(record)}\n")
+            except Exception:  # noqa: BLE001 - as all handlers do with a record that cannot be written
+                self.handleError(record)
+
+
+def _is_no_call(_record: logging.LogRecord) -> bool:
+    return printing.get() is None
+
+
+class _Capture:
+    """The stand-ins for the streams, in place while at least one worker of calls runs in this process."""
+
+    def __init__(self) -> None:
+        self.way: _Way | None = None
+        self._users = 0
+        self._real: tuple[Any, Any] = (None, None)
+        self._handler: logging.Handler | None = None
+        self._others: list[logging.Handler] = []
+
+    def begin(self) -> None:
+        self._users += 1
+        if self._users > 1:
+            return
+        way = self.way = _Way()
+        root = logging.getLogger()
+        self._real = sys.stdout, sys.stderr
+        sys.stdout, sys.stderr = _LogStream(way, "stdout", sys.stdout), _LogStream(way, "stderr", sys.stderr)
+        self._others = list(root.handlers)
+        for handler in self._others:
+            handler.addFilter(_is_no_call)
+        self._handler = _Logged(way)
+        root.addHandler(self._handler)
+
+    def end(self) -> None:
+        self._users -= 1
+        if self._users:
+            return
+        self.way = None
+        sys.stdout, sys.stderr = self._real
+        for handler in self._others:
+            handler.removeFilter(_is_no_call)
+        if self._handler is not None:
+            logging.getLogger().removeHandler(self._handler)
+
+
+_capture = _Capture()
+
+
+def hear_out() -> None:
+    """Put all that calls have printed so far into their logs; for the worker's loop, before it ends them."""
+    if _capture.way is not None:
+        _capture.way.catch_up()
+
+
+@contextmanager
+def kept_as_logs() -> Iterator[None]:
+    """Keep the output of calls as their tasks' logs while the context lasts."""
+    _capture.begin()
+    try:
+        yield
+    finally:
+        _capture.end()
+
+
+_PIECE_BYTES = 64 * 1024
+_MOST_AT_ONCE = 64
+"""How many pieces are read after a call has ended: a child that it left behind may print for ever."""
+
+
+class LogPipes:
+    """The reading ends of both pipes. Their text goes to the log of the present call."""
+
+    def __init__(self) -> None:
+        self._pipes: dict[int, tuple[Stream, codecs.IncrementalDecoder]] = {}
+        self._log: Log | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
+
+    @contextmanager
+    def writing(self) -> Iterator[list[int]]:
+        """Lend the writing ends, until the process has them."""
+        ends: list[int] = []
+        streams: tuple[Stream, Stream] = ("stdout", "stderr")
+        try:
+            for stream in streams:
+                reading, writing = os.pipe()
+                os.set_blocking(reading, False)
+                self._pipes[reading] = stream, codecs.getincrementaldecoder("utf-8")("replace")
+                ends.append(writing)
+            yield ends
+        finally:
+            for end in ends:
+                os.close(end)
+
+    def go_to(self, log: Log) -> None:
+        """Write all further text into a log."""
+        self._log = log
+        if self._loop is None:
+            self._loop = asyncio.get_running_loop()
+            for pipe in self._pipes:
+                self._loop.add_reader(pipe, self._take, pipe)
+
+    def take_rest(self) -> None:
+        """Take the text that a call has printed by its end. The output of children that it left behind is dropped."""
+        for pipe in list(self._pipes):
+            for _ in range(_MOST_AT_ONCE):
+                if not self._take(pipe):
+                    break
+        self._log = None
+
+    def close(self) -> None:
+        for pipe in list(self._pipes):
+            self._forget(pipe)
+
+    def _take(self, pipe: int) -> bool:
+        """Take a piece; return whether more may be there."""
+        if pipe not in self._pipes:
+            return False
+        stream, decoder = self._pipes[pipe]
+        try:
+            data = os.read(pipe, _PIECE_BYTES)
+        except BlockingIOError:
+            return False
+        if not data:
+            self._forget(pipe)
+        elif self._log is not None and (text := decoder.decode(data)):
+            self._log(stream, text)
+        return bool(data)
+
+    def _forget(self, pipe: int) -> None:
+        del self._pipes[pipe]
+        if self._loop is not None and not self._loop.is_closed():
+            self._loop.remove_reader(pipe)
+        os.close(pipe)

@@ -1,0 +1,207 @@
+"""A workflow as people write it: fields, defaults, and fields that are not built yet.
+
+The text of a person is checked strictly: an unknown field is an error that names the nearest known one. Every problem
+is collected, and none is raised here.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Annotated, Any, Literal
+
+from pydantic import AfterValidator, Field
+
+from warrener.core.json_utils import Json
+from warrener.core.kinds import Kind
+from warrener.core.validation import Problem, printable
+from warrener.messages.base import DigestText
+from warrener.workflow.spec.base import NameRule, Written, check_fields, check_name, without_not_built
+from warrener.workflow.spec.data import TopicName, read_awaits
+from warrener.workflow.spec.params import Param, read_params, with_values
+from warrener.workflow.spec.task import INHERITED, ClassName, Inherited, SiteName, WrittenTask, check_early
+from warrener.workflow.spec.task_parser import TaskReader, read_defaults, with_sites
+from warrener.workflow.spec.triggers import DatasetFields
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+MAX_BYTES = 64 * 1024 * 1024
+"""The longest definition, in UTF-8; the same for YAML and JSON."""
+MAX_TASKS = 100_000
+"""The most tasks of a definition."""
+MAX_WORKFLOWS = 100
+"""The most workflows within a definition."""
+MAX_ADDING = 100
+"""The most tasks that add others."""
+MAX_LINES = 1_000
+"""The most lines in which the tasks of a definition wait: schedulers look at each line in every tick."""
+
+
+_WORKFLOW_NAME = NameRule(
+    re.compile(r"[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?"),
+    "a workflow's name has 1 to 64 of a-z, 0-9 and -, and begins and ends without -",
+)
+
+
+def too_large(text: str) -> str | None:
+    """Return the problem of a definition that is too long, as YAML or as JSON; None if it is not."""
+    size_bytes = len(text.encode(errors="replace"))
+    return f"it has {size_bytes:,} bytes, and {MAX_BYTES:,} are taken at most" if size_bytes > MAX_BYTES else None
+
+
+class GroupFields(Written):
+    """A group of tasks: so many of them go on at once in a run."""
+
+    max: int = Field(ge=1, le=1_000_000, strict=True)
+
+
+class Concurrency(Written):
+    """So many runs with the same key go on at once in a project; `when_full` says what becomes of one more."""
+
+    key: Annotated[str, AfterValidator(check_early)] = Field(min_length=1, max_length=1_000)
+    max: int = Field(default=1, ge=1, le=1_000, strict=True)
+    when_full: Literal["queue", "reject", "replace_waiting", "cancel_running"] = "queue"
+
+
+class CodeFields(Written):
+    """The pack with the files of all jobs; `source` tells people where it came from."""
+
+    digest: DigestText
+    source: str = Field(default="", max_length=2_000)
+
+
+class NotifyFields(Written):
+    """The occasions on which the owner of a run gets a mail."""
+
+    on: tuple[Literal["ended", "failed", "late"], ...] = Field(min_length=1, max_length=3)
+    to: Literal["owner"] = "owner"
+
+
+class WorkflowTop(Written):
+    """The top of a workflow."""
+
+    workflow: str
+    version: str = Field(default="", max_length=64)
+    description: str = ""
+    params: dict[str, Any] = Field(default={})
+    values: dict[str, dict[str, Any]] = Field(default={}, max_length=20)
+    values_for: str | None = None
+    code: CodeFields | None = None
+    notify: NotifyFields | None = None
+    site: SiteName = ""
+    task_class: ClassName = Field(default="", alias="class")
+    concurrency: Concurrency | None = None
+    schedule: Any = None
+    on: Any = None
+    awaits: Any = None
+    datasets: dict[TopicName, DatasetFields] = Field(default={}, max_length=100)
+    calendars: dict[str, Any] = Field(default={})
+    defaults: dict[str, Any] = Field(default={})
+    tasks: dict[str, Any]
+    closing: tuple[str, ...] = Field(default=(), alias="finally", max_length=1_000)
+    on_failure: Literal["continue", "stop", "fail_fast"] = "continue"
+    workflows: dict[str, Any] = Field(default={}, max_length=MAX_WORKFLOWS)
+    max_parallel: int | None = Field(default=None, ge=1, le=1_000_000, strict=True)
+    groups: dict[str, GroupFields] = Field(default={}, max_length=1_000)
+
+
+@dataclass(frozen=True, slots=True)
+class WrittenWorkflow:
+    """A workflow as it was written, before the needs of its tasks are checked."""
+
+    name: str
+    version: str
+    params: Mapping[str, Param]
+    tasks: tuple[WrittenTask, ...]
+    closing: tuple[str, ...] = ()
+    """The tasks that begin once all others have ended."""
+    on_failure: str | None = None
+    groups: Mapping[str, int] = field(default_factory=dict)
+    concurrency: Concurrency | None = None
+
+
+def read(definition: Mapping[str, Json], problems: list[Problem]) -> WrittenWorkflow | None:
+    """Read a definition (JSON); None if its faults hide its tasks."""
+    written = without_not_built(definition, "workflow", (), problems)
+    inherited = check_fields(Inherited, written.pop(INHERITED, {}), (INHERITED,), problems) or Inherited()
+    header = _header(written, problems)
+    if header is None:
+        return None
+    if not header.tasks:
+        problems.append(Problem(("tasks",), "a workflow needs at least one task"))
+    if len(header.tasks) > MAX_TASKS:
+        problems.append(Problem(("tasks",), f"{len(header.tasks)} tasks; a workflow has at most {MAX_TASKS}"))
+        return None
+    params = with_values(read_params(header.params, problems), header.values, header.values_for, problems)
+    for n, name in enumerate(header.closing):
+        if name not in header.tasks:
+            problems.append(Problem(("finally", n), f"there is no task '{name[:80]}'", name, header.tasks))
+    groups = {name: group.max for name, group in header.groups.items()}
+    if header.max_parallel is not None:
+        groups[""] = header.max_parallel
+    defaults = read_defaults(({"class": header.task_class} if header.task_class else {}) | header.defaults, problems)
+    reader = TaskReader(defaults, header.tasks, problems, frozenset(header.closing), groups, inherited)
+    tasks = with_sites(tuple(reader.read(name) for name in header.tasks), header.site, header.tasks, problems)
+    tasks = _under(header, tasks, inherited.zone, problems)
+    if sum(task.policy.adds for task in tasks) > MAX_ADDING:
+        says = f"more than {MAX_ADDING} tasks add others, and each time the whole workflow is read again"
+        problems.append(Problem(("tasks",), f"{says}; let one task add them all"))
+    if len({(task.lane, task.open_limits, task.policy.requires) for task in tasks}) > MAX_LINES:
+        says = f"its tasks stand in more than {MAX_LINES:,} lines: let more share limits, requires, site and app"
+        problems.append(Problem(("tasks",), says))
+    on_failure = None if header.on_failure == "continue" else header.on_failure
+    groups = groups | reader.map_groups
+    return WrittenWorkflow(
+        header.workflow, header.version, params, tasks, header.closing, on_failure, groups, header.concurrency
+    )
+
+
+def _under(
+    header: WorkflowTop, tasks: tuple[WrittenTask, ...], outer_zone: str | None, problems: list[Problem]
+) -> tuple[WrittenTask, ...]:
+    """Give tasks the conditions, the code and the zone of their workflow."""
+    if awaits := read_awaits(header.awaits, (), problems):
+        tasks = tuple(_awaiting(task, awaits) for task in tasks)
+    if header.code is not None:
+        for job in (task for task in tasks if task.kind is Kind.JOB):
+            job.section["code"] = header.code.digest
+    zone = header.schedule.get("zone") if isinstance(header.schedule, dict) else outer_zone
+    if isinstance(zone, str):
+        tasks = tuple(_in_zone(task, zone) for task in tasks)
+    return tasks
+
+
+def _awaiting(task: WrittenTask, awaits: list[Json]) -> WrittenTask:
+    """Give a first task the conditions of its workflow, behind its own."""
+    if task.needs or task.policy.closes or task.of is not None:
+        return task
+    data = {**task.data, "awaits": [*task.data.get("awaits", ()), *awaits]}
+    return replace(
+        task, section=dict(task.section), data=data, policy=task.policy.model_copy(update={"dispatched": True})
+    )
+
+
+def _in_zone(task: WrittenTask, zone: str) -> WrittenTask:
+    """Give windows, and the wall time of a deadline, the zone of the schedule, unless they have their own."""
+    if "awaits" in task.data:
+        task = replace(task, data={**task.data, "awaits": [{"zone": zone, **one} for one in task.data["awaits"]]})
+    wall = task.policy.deadline_at
+    if wall is None or " " in wall:
+        return task
+    return replace(task, policy=task.policy.model_copy(update={"deadline_at": f"{wall} {printable(zone)}"}))
+
+
+def _header(fields: Mapping[str, Json], problems: list[Problem]) -> WorkflowTop | None:
+    """Read the top. Its faults are put aside if the tasks can still be checked."""
+    found: list[Problem] = []
+    header = check_fields(WorkflowTop, fields, (), found)
+    problems.extend(found)
+    if header is None:
+        wrong = {problem.path[0] for problem in found if problem.path}
+        if "tasks" in wrong or "tasks" not in fields:
+            return None
+        kept = {name: value for name, value in fields.items() if name not in wrong}
+        return check_fields(WorkflowTop, {"workflow": "unnamed", **kept}, (), problems)
+    check_name(header.workflow, _WORKFLOW_NAME, ("workflow",), problems)
+    return header

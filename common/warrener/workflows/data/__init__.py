@@ -1,1 +1,0 @@
-"""The words for data and events: `awaits`, `produces`, `cache`, `defer`, triggers and sources."""

@@ -1,0 +1,162 @@
+"""`warrener backfill`: runs for logical times of the past; `warrener backfills` steers one."""
+
+from __future__ import annotations
+
+import sys
+import time
+from functools import partial
+from typing import TYPE_CHECKING, Annotated, Literal
+
+import typer
+
+from warrener.core.errors import Refused
+from warrener_services.cli.options import AsJson, ItsProject, TheWorkflow
+
+if TYPE_CHECKING:
+    from warrener.api.schedules import BackfillView
+    from warrener.client.sync_client import Client
+
+_EPILOG = """\
+[bold]Examples[/bold]
+  warrener backfill nightly --from 2026-11-01 --to 2026-11-30 --dry-run
+  warrener backfill nightly --from 2026-11-01 --to 2026-11-30 --parallel 4
+  warrener backfill nightly --from 2026-11-01 --to 2026-11-30 --failed
+
+Dates are those of the schedule's zone. The exit code is 1 unless all its runs succeed. Ctrl-C stops watching, and the \
+backfill goes on.
+"""
+_LOOK_EVERY_S = 0.5
+
+backfills = typer.Typer(help="Watch, pause, resume or cancel a backfill.", no_args_is_help=True)
+_TheBackfill = Annotated[str, typer.Argument(metavar="BACKFILL", help="Its id; `warrener schedules show` lists them.")]
+
+
+def register(app: typer.Typer) -> None:
+    """Add the commands."""
+    app.command(epilog=_EPILOG, rich_help_panel="Schedules")(backfill)
+    app.add_typer(backfills, name="backfills", rich_help_panel="Schedules")
+
+
+def backfill(
+    workflow: TheWorkflow,
+    *,
+    begins: Annotated[str, typer.Option("--from", metavar="MOMENT", help="A date or a moment; included.")],
+    ends: Annotated[str, typer.Option("--to", metavar="MOMENT", help="A moment is not included; a date is.")],
+    parallel: Annotated[int, typer.Option(min=1, max=1_000, help="How many of its runs go on at once.")] = 1,
+    newest_first: Annotated[bool, typer.Option("--newest-first", help="Begin with the latest logical time.")] = False,
+    again: Annotated[bool, typer.Option("--again", help="Also run the logical times that have a run.")] = False,
+    failed: Annotated[bool, typer.Option("--failed", help="Only times whose latest run did not succeed.")] = False,
+    task_class: Annotated[
+        str | None, typer.Option("--class", help="The class of every task. Default: batch, without its retries.")
+    ] = None,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would run.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask before more than 1,000 runs.")] = False,
+    detach: Annotated[bool, typer.Option("--detach", "-d", help="Print its id, and do not watch it.")] = False,
+    project: ItsProject = None,
+    as_json: AsJson = False,
+) -> None:
+    """Run a deployed workflow for the logical times of the past that have no run."""
+    from warrener.client.sync_client import Client
+    from warrener_services.cli.formatting.terminal import say, say_json
+
+    with Client() as client:
+        ask = partial(
+            client.backfill, workflow, begins, ends, project=project, parallel=parallel, newest_first=newest_first,
+            again=again, failed=failed, task_class=task_class,
+        )  # fmt: skip
+        if dry_run:
+            (say_json if as_json else _show_plan)(ask(dry_run=True))
+            return
+        if not yes:
+            _confirm(ask(dry_run=True))
+        view = ask(confirmed=True)
+        if detach:
+            say_json(view) if as_json else say(view.id)
+        else:
+            _watch(client, view, as_json=as_json)
+
+
+@backfills.command()
+def watch(name: _TheBackfill, *, as_json: AsJson = False) -> None:
+    """Show its progress until it ends; the exit code is 1 unless all its runs succeed."""
+    from warrener.client.sync_client import Client
+
+    with Client() as client:
+        _watch(client, client.backfill_status(name), as_json=as_json)
+
+
+@backfills.command()
+def pause(name: _TheBackfill, *, as_json: AsJson = False) -> None:
+    """Let it start no runs for now."""
+    _steer(name, "pause", as_json=as_json)
+
+
+@backfills.command()
+def resume(name: _TheBackfill, *, as_json: AsJson = False) -> None:
+    """Let it go on."""
+    _steer(name, "resume", as_json=as_json)
+
+
+@backfills.command()
+def cancel(name: _TheBackfill, *, as_json: AsJson = False) -> None:
+    """End it; the runs that it has started go on."""
+    _steer(name, "cancel", as_json=as_json)
+
+
+def _steer(name: str, what: Literal["pause", "resume", "cancel"], *, as_json: bool) -> None:
+    from warrener.client.sync_client import Client
+    from warrener_services.cli.formatting.schedules import progress
+    from warrener_services.cli.formatting.terminal import say, say_json
+
+    with Client() as client:
+        view = client.steer_backfill(name, what)
+    say_json(view) if as_json else say(progress(view))
+
+
+def _show_plan(plan: BackfillView) -> None:
+    from warrener_services.cli.formatting.schedules import wall
+    from warrener_services.cli.formatting.terminal import say
+
+    runs = plan.total - plan.existing
+    say("\n".join([*(wall(one, plan.zone) for one in plan.times), *["…"] * (runs > len(plan.times)), _summary(plan)]))
+
+
+def _summary(plan: BackfillView) -> str:
+    runs = plan.total - plan.existing
+    why = "have no failure to repeat" if plan.only_failed else "had a run, which --again repeats"
+    others = f"; {plan.existing:,} of its logical times {why}" * bool(plan.existing)
+    return f"This backfill would start {runs:,} run{'s' * (runs != 1)} of {plan.workflow}{others}."
+
+
+def _confirm(plan: BackfillView) -> None:
+    from warrener.api.schedules import UNASKED
+
+    if plan.total - plan.existing > UNASKED:
+        if sys.stdin is None or not sys.stdin.isatty():
+            raise Refused(f"{_summary(plan)} Confirm that with --yes.")
+        typer.confirm(f"{_summary(plan)} Go on?", abort=True, err=True)
+
+
+def _watch(client: Client, view: BackfillView, *, as_json: bool) -> None:
+    from warrener.core.timezones import stamp
+    from warrener_services.cli.formatting.schedules import progress
+    from warrener_services.cli.formatting.terminal import say, say_aside, say_json
+
+    said = ""
+    try:
+        while view.state in ("running", "paused"):
+            if progress(view) != said:
+                say_aside(said := progress(view))
+            time.sleep(_LOOK_EVERY_S * (1 + view.started // 5_000))  # the gateway counts its runs each time
+            view = client.backfill_status(view.id)
+    except KeyboardInterrupt:
+        say_aside(f"It goes on; `warrener backfills cancel {view.id}` ends it.")
+        raise
+    say_json(view) if as_json else say(progress(view))
+    if view.existing and not (as_json or view.only_failed):
+        say_aside(
+            f"Earlier runs count; --failed repeats the failed ones. See `warrener schedules history {view.workflow}`."
+        )
+    if view.failed or view.refused or view.state == "cancelled":
+        say_aside(f"`warrener schedules history {view.workflow} --before {stamp(view.ends_at)}` shows each fire.")
+        raise typer.Exit(1)

@@ -1,1 +1,0 @@
-"""Commands about workers and hosts: workers, drain, undrain, find, elastic."""

@@ -1,1 +1,0 @@
-"""`warrener import`: files of other systems."""

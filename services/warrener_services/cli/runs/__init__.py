@@ -1,1 +1,0 @@
-"""Commands about runs and workflows: submit, runs, status, why, cancel, retry, logs, validate."""

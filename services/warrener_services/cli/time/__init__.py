@@ -1,1 +1,0 @@
-"""The commands for workflows that the clock starts."""

@@ -1,1 +1,0 @@
-"""Commands for admins: alerts, parked, archive, backup, restore, clean."""

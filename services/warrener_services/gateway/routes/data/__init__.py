@@ -1,1 +1,0 @@
-"""The routes of data sets, events, the cache, circuits and subscriptions."""

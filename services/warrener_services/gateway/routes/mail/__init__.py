@@ -1,1 +1,0 @@
-"""The routes about mails: alerts for admins, and the mailboxes of owners."""

@@ -1,1 +1,0 @@
-"""Judgements of hosts and workers: silence, restraints, blame."""

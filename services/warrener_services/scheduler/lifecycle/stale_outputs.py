@@ -1,0 +1,84 @@
+"""Output files that an earlier execution left in a run's directory, and that no new execution will replace.
+
+A job or stage task that runs again removes its own earlier files. That does not cover the items of a replaced list, or
+a task that is skipped or fails this time. A later task that reads a whole directory would take their files for current
+results. So the run keeps a list of these tasks, and sends it with every job and staging task. The worker removes the
+files first.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from warrener.core.json_utils import compact
+from warrener.core.kinds import Kind
+from warrener.core.task_states import TAKEN_OUT, SkipReason, State
+from warrener.db.rows.runs import RunRow
+from warrener.db.rows.tasks import TaskRow
+from warrener.messages.dispatches import MAX_STALE_RANGES
+from warrener.workflow.spec.policy import is_said
+from warrener_services.scheduler.tick.tick import Tick
+
+
+class _Range(NamedTuple):
+    """The tasks `first` to `last`, whose outputs are stale up to and including `attempt`."""
+
+    first: int
+    last: int
+    attempt: int
+    after_map: int | None = None
+    """The map that has to end before the files are removed: its new items may still copy them as cache hits."""
+
+
+def mark_replaced_items(run: RunRow, items: Iterable[TaskRow]) -> None:
+    """Record that the outputs of these items are stale, because their map computes a new list."""
+    ranges: list[_Range] = []
+    for row in sorted(filter(_has_outputs, items), key=lambda row: row.n):
+        if ranges and (ranges[-1].last + 1, ranges[-1].after_map) == (row.n, row.parent):
+            ranges[-1] = ranges[-1]._replace(last=row.n, attempt=max(ranges[-1].attempt, row.attempt))
+        else:
+            ranges.append(_Range(row.n, row.n, row.attempt, row.parent))
+    if ranges:
+        known = _read(run)
+        starts = {one.first for one in ranges}
+        _write(run, [*(one for one in known if one.first not in starts), *ranges])
+
+
+def mark_ended_task(tick: Tick, row: TaskRow) -> None:
+    """Update the stale outputs of a run after one of its tasks has ended."""
+    if row.parent is None and row.templated and '"for_each"' in row.section:
+        run = tick.runs.get(row.run)
+        if run is not None and run.stale_outputs is not None:
+            _write(run, [one._replace(after_map=None) if one.after_map == row.n else one for one in _read(run)])
+    if row.first_attempt is None or not _has_outputs(row) or row.state in (State.SUCCEEDED, State.CANCELLED):
+        return
+    is_overridden = row.cause == SkipReason.ASKED and row.message != TAKEN_OUT
+    if is_overridden or (row.state is State.FAILED and is_said(row.policy, "repeats")):
+        return  # an operator may rely on the files; a loop keeps those of its finished iterations
+    if (run := tick.runs.get(row.run)) is not None:
+        ranges, new = _read(run), _Range(row.n, row.n, row.first_attempt - 1)
+        if ranges and ranges[-1][1:] == (row.n - 1, new.attempt, None):
+            new = new._replace(first=ranges.pop().first)
+        _write(run, [*(one for one in ranges if one[:2] != new[:2]), new])
+
+
+def stale_ranges(tick: Tick, row: TaskRow) -> list[tuple[int, int, int]]:
+    """Return `Order.stale_outputs` for a task that is being dispatched."""
+    run = tick.runs.named({row.run}).get(row.run) if row.kind in (Kind.JOB, Kind.STAGE) else None
+    return [] if run is None else [one[:3] for one in _read(run) if one.after_map is None]
+
+
+def _has_outputs(row: TaskRow) -> bool:
+    if row.kind == Kind.STAGE:
+        return '"items"' in row.section  # the reader of a map's list has none
+    return row.kind == Kind.JOB and '"outputs"' in row.section
+
+
+def _read(run: RunRow) -> list[_Range]:
+    return [] if run.stale_outputs is None else [_Range(*one) for one in json.loads(run.stale_outputs)]
+
+
+def _write(run: RunRow, ranges: list[_Range]) -> None:
+    run.stale_outputs = compact([list(one) for one in ranges[-MAX_STALE_RANGES:]])

@@ -1,0 +1,43 @@
+"""The command `scripts/storm`."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import sys
+import tempfile
+from pathlib import Path
+
+from tests.chaos.kill_loop.campaign import storm_on
+from tests.support.servers.process import end_with_all_that_was_started
+
+
+def main() -> int:
+    options = _options()
+    end_with_all_that_was_started()
+    folder = Path(tempfile.mkdtemp(prefix="warrener-storm-"))
+    folder.chmod(0o755)
+    verdict = asyncio.run(storm_on(options.on, folder, kills=options.kills, seed=options.seed, rate=options.rate))
+    print(f"seed {options.seed}; history and logs in {folder}", file=sys.stderr)
+    return verdict.say(folder / "history.jsonl")
+
+
+def _options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        prog="storm",
+        description="Kill -9 the programs of a deployment under load, start them again, and account for every run.",
+        epilog="Ends with one line of JSON; non-zero when a run was lost or doubled, ended otherwise than it should, or"
+        " an attempt of a job started twice.",
+    )
+    parser.add_argument("--kills", type=int, default=40, help="how many (default 40)")
+    parser.add_argument("--seed", type=int, default=1, help="the same seed gives the same load and the same kills")
+    parser.add_argument("--rate", type=float, default=4, help="runs submitted per second (default 4)")
+    parser.add_argument(
+        "--on", choices=("embedded", "fleet"), default="embedded",
+        help="`warrener up`, killed as a whole, or one program of each kind over a private RabbitMQ and PostgreSQL",
+    )  # fmt: skip
+    return parser.parse_args()
+
+
+if __name__ == "__main__":
+    sys.exit(main())

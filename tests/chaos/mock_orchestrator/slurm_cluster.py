@@ -1,0 +1,66 @@
+"""A fleet whose jobs run by Slurm on a host behind SSH, while what leads there is broken again and again."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from itertools import cycle
+from pathlib import Path
+from random import Random
+
+from tests.support.servers.installation import Fleet
+from tests.support.servers.process import HOST, aside
+from tests.support.servers.slurm import SlurmServer
+from tests.support.servers.sshd import SshServer
+
+_WORKER = "job_submission"
+_FAULTS_IN_A_ROW = 10
+_CALM_S = 130.0
+"""A login may have to wait a minute, and a batch in doubt may take another one, which begins anew with each cut."""
+
+
+@asynccontextmanager
+async def cluster(folder: Path, rng: Random) -> AsyncIterator[Fleet]:
+    """Start a fleet and its cluster; until the context ends, the worker is killed, the connection cut, Slurm frozen."""
+    slurm = SlurmServer(folder / "slurm", cpus=64, more={"MessageTimeout": 2})
+    sshd = SshServer(folder / "sshd", SetEnv=f"SLURM_CONF={slurm.env['SLURM_CONF']}")
+    settings = {
+        "WARRENER_BATCH_SYSTEM": "slurm", "WARRENER_JOBS_AT": f"ssh://{HOST}:{sshd.port}{folder}/there",
+        "WARRENER_JOBS_PYTHON": sys.executable, "WARRENER_SSH": str(sshd.client), "WARRENER_SLOTS": "50",
+        "WARRENER_STAGE_ROOTS": str(folder),
+    }  # fmt: skip
+    async with AsyncExitStack() as servers:
+        for server in (slurm, sshd):
+            await servers.enter_async_context(aside(server))
+        fleet = Fleet(folder / "fleet", settings=settings)
+        await asyncio.to_thread(fleet.__enter__)
+        servers.push_async_callback(asyncio.to_thread, fleet.__exit__, None, None, None)
+        fleet.start("scheduler", "env_setup", "data_staging", _WORKER)
+        breaking = asyncio.create_task(_break(fleet, sshd, slurm, rng))
+        try:
+            yield fleet
+        finally:
+            breaking.cancel()
+            with suppress(asyncio.CancelledError):
+                await breaking
+
+
+async def _break(fleet: Fleet, sshd: SshServer, slurm: SlurmServer, rng: Random) -> None:
+    for calm_s in cycle([0.0] * (_FAULTS_IN_A_ROW - 1) + [_CALM_S]):
+        await asyncio.sleep(rng.uniform(3, 10))
+        match rng.choice(("worker", "connection", "controller")):
+            case "worker":
+                fleet.kill(_WORKER)
+                fleet.again(_WORKER)
+            case "connection":
+                await asyncio.to_thread(sshd.drop)
+                await asyncio.to_thread(sshd.start)
+            case _:
+                slurm.controller.freeze()
+                try:
+                    await asyncio.sleep(rng.uniform(1, 4))
+                finally:
+                    slurm.controller.thaw()
+        await asyncio.sleep(calm_s)

@@ -1,0 +1,41 @@
+"""The databases that the suites of the store run on."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.databases import POSTGRESQL, SHARDS, Open, database
+from warrener.db.base import Store
+
+
+@pytest.fixture(params=["sqlite", "in memory", "simulated", POSTGRESQL])
+def url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
+    """Name an empty database as `databases.database` does."""
+    if request.param == "postgresql":
+        return str(request.getfixturevalue("postgresql_url"))
+    return f"sqlite:///{tmp_path / 'store.db'}" if request.param == "sqlite" else request.param
+
+
+@pytest.fixture
+async def opened(url: str) -> AsyncIterator[Open]:
+    """Open one and the same database as often as wanted."""
+    made: list[Store] = []
+    with database(url) as again:
+
+        def opened() -> Store:
+            made.append(again())
+            return made[-1]
+
+        yield opened
+        for store in made:
+            await store.close()
+
+
+@pytest.fixture
+async def store(opened: Open) -> Store:
+    store = opened()
+    await store.migrate(shards=SHARDS)
+    return store

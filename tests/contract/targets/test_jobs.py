@@ -1,0 +1,83 @@
+"""What every target makes of a job: its command, files, variables and output."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from tests.support.attempts import end_of, printed, shell, start
+from warrener.core.errors import Cause, TaskFailed
+
+
+async def test_the_command_meets_no_shell(target, job):
+    started = await start(target, job("echo", "$(id); `id` > x"))
+    await end_of(target, started)
+    assert (await printed(target, started))["stdout"] == "$(id); `id` > x\n"
+
+
+async def test_it_runs_in_its_folder_with_the_files_that_it_brings(target, job):
+    work = job("./way/run.sh", files={"way/run.sh": "#!/bin/sh\npwd; cat data", "data": "hello"})
+    started = await start(target, work)
+    assert (await end_of(target, started)).exit_code == 0
+    assert (await printed(target, started))["stdout"] == f"{work.folder}\nhello"
+
+
+@pytest.mark.parametrize("name", ["../x", "/x", "a/../../x"])
+async def test_files_that_cannot_be_below_its_folder_are_refused(target, job, name):
+    with pytest.raises(TaskFailed) as failed:
+        await start(target, job("true", files={name: "x"}))
+    assert failed.value.cause is Cause.REFUSED
+    assert await target.found() == []
+
+
+async def test_what_no_process_can_be_given_fails(target, job):
+    with pytest.raises(TaskFailed) as failed:
+        await start(target, job("echo", "a\0b"))
+    assert failed.value.cause is Cause.ERROR
+
+
+async def test_it_has_its_variables_and_secrets(target, job):
+    script = 'echo "$PLAIN $PASSWORD"'
+    started = await start(target, job(*shell(script), env={"PLAIN": "ü"}, secrets={"PASSWORD": "canary"}))
+    await end_of(target, started)
+    assert (await printed(target, started))["stdout"].encode("latin-1").decode() == "ü canary\n"
+
+
+async def test_its_output_can_be_read_up_to_a_bound(target, job):
+    started = await start(target, job(*shell('printf 1234567 > "$WARRENER_OUTPUT"')))
+    await end_of(target, started)
+    recorded = target.recorded(started)
+    assert [await asyncio.to_thread(recorded.output, most) for most in (100, 3)] == [b"1234567", b"123"]
+
+
+async def test_without_output_there_is_none(target, job):
+    started = await start(target, job("true"))
+    await end_of(target, started)
+    assert await asyncio.to_thread(target.recorded(started).output, 100) is None
+
+
+async def test_an_output_that_cannot_be_read_is_told(target, job):
+    started = await start(target, job(*shell('mkdir "$WARRENER_OUTPUT"')))
+    await end_of(target, started)
+    with pytest.raises(OSError, match=r"."):
+        await asyncio.to_thread(target.recorded(started).output, 100)
+
+
+async def test_its_last_whole_line_says_how_far_it_is(target, job):
+    script = 'printf "1/3\\n2/3 second\\n3/3 unfinish" >> "$WARRENER_PROGRESS"'
+    started = await start(target, job(*shell(script)))
+    await end_of(target, started)
+    assert await asyncio.to_thread(target.recorded(started).progress) == "2/3 second"
+
+
+async def test_a_line_that_is_too_long_says_nothing(target, job):
+    script = 'head -c 100000 /dev/zero | tr "\\0" x > "$WARRENER_PROGRESS"; echo >> "$WARRENER_PROGRESS"'
+    started = await start(target, job(*shell(script)))
+    await end_of(target, started)
+    assert not await asyncio.to_thread(target.recorded(started).progress)
+
+
+async def test_its_directories_exist_when_it_starts(target, job):
+    started = await start(target, job("touch", "mapped/deep/a.bam", directories=["mapped/deep"]))
+    assert (await end_of(target, started)).exit_code == 0

@@ -1,0 +1,49 @@
+"""PostgreSQL reads from an array's text what was written into it, whatever that is."""
+
+from __future__ import annotations
+
+import math
+
+import asyncpg
+import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+
+from warrener.db.change_writer import numbers_text, texts_text
+
+pytestmark = pytest.mark.postgresql
+_KEPT = st.text(st.characters(exclude_characters="\0", exclude_categories=["Cs"]))
+_ODD = st.sampled_from(["", "NULL", "null", "None", " ", "\\", '"', '","', "{}", "{a,b}", '\\"', "\\N", "\n", "a,b"])
+
+
+async def read(url: str, kind: str, text: str) -> list[object]:
+    connection = await asyncpg.connect(url)
+    try:
+        return list(await connection.fetchval(f"SELECT $1::text::{kind}[]", text))
+    finally:
+        await connection.close()
+
+
+@settings(max_examples=60, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@given(values=st.lists(st.none() | _KEPT | _ODD, min_size=1, max_size=12))
+async def test_texts_come_back(postgresql_url: str, values: list[str | None]) -> None:
+    assert await read(postgresql_url, "text", texts_text(values)) == values
+
+
+@pytest.mark.parametrize(
+    ("kind", "values"),
+    [
+        ("bigint", [0, None, -(2**63), 2**63 - 1]),
+        ("boolean", [True, None, False]),
+        ("double precision", [0.1, None, 1e-300, -1.7976931348623157e308, math.inf, -0.0]),
+        ("smallint", []),
+    ],
+)
+async def test_numbers_come_back(postgresql_url: str, kind: str, values: list[float | None]) -> None:
+    assert await read(postgresql_url, kind, numbers_text(values)) == values
+
+
+@pytest.mark.parametrize("values", [["a\0b", "c"], ["a\0b"], [None, "\0"]])
+async def test_a_text_with_a_zero_byte_is_refused_and_never_split(postgresql_url: str, values: list[str]) -> None:
+    with pytest.raises(asyncpg.CharacterNotInRepertoireError):
+        await read(postgresql_url, "text", texts_text(values))

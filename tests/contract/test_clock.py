@@ -1,0 +1,83 @@
+"""What every clock promises, that of the simulation and that of played owners alike."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from random import Random
+
+import pytest
+
+from tests.simulation.loop import SimLoop
+from tests.simulation.simulator import SimClock
+from tests.support.scheduler_harness import at_once
+from tests.support.worker_harness import LoopClock
+from warrener.core.clock import Clock, SharedClock, SystemClock
+
+A_WHILE_S = 0.02
+
+
+@dataclass
+class Host:
+    """A host, whose programs have clocks of their own."""
+
+    clock: Callable[[], Clock]
+    pass_by: Callable[[], Awaitable[None]] = lambda: asyncio.sleep(A_WHILE_S)  # passing is what clocks are about
+
+
+def _shared() -> Iterator[Host]:
+    async def databases() -> datetime:
+        return datetime(2026, 1, 1, tzinfo=UTC)
+
+    clock = SharedClock(SystemClock(), databases)
+    at_once(clock.follow())
+    yield Host(lambda: clock)
+
+
+def _simulated() -> Iterator[Host]:
+    loop, skews = SimLoop(Random(1)), Random(1)
+
+    async def pass_by() -> None:
+        loop.now_s += A_WHILE_S
+
+    yield Host(lambda: SimClock(loop, timedelta(seconds=skews.uniform(-5, 5))), pass_by)
+    loop.close()
+
+
+HOSTS: dict[str, Callable[[], Iterable[Host]]] = {
+    "system": lambda: [Host(SystemClock)],
+    "shared": _shared,
+    "simulated": _simulated,
+    "played": lambda: [Host(LoopClock)],
+}
+
+
+@pytest.fixture(params=HOSTS)
+def host(request: pytest.FixtureRequest) -> Iterator[Host]:
+    yield from HOSTS[request.param]()
+
+
+async def test_the_time_of_day_is_told_in_utc(host: Host) -> None:
+    assert host.clock().now().tzinfo is UTC
+
+
+async def test_all_time_that_passes_is_counted_by_both_clocks(host: Host) -> None:
+    clock = host.clock()
+    now, boot_s = clock.now(), clock.boot_s()
+    await host.pass_by()
+    assert clock.now() - now >= timedelta(seconds=0.9 * A_WHILE_S)
+    assert clock.boot_s() - boot_s >= 0.9 * A_WHILE_S
+
+
+async def test_the_programs_of_a_host_count_from_the_same_boot(host: Host) -> None:
+    """A worker writes the end of a lease, and the runner of its job reads it."""
+    one, other = host.clock(), host.clock()
+    assert one.boot_s() <= other.boot_s() <= one.boot_s()
+
+
+async def test_time_never_goes_back(host: Host) -> None:
+    clock = host.clock()
+    moments = [(clock.now(), clock.boot_s()) for _ in range(1_000)]
+    assert moments == sorted(moments)

@@ -1,0 +1,160 @@
+"""Data, events, sensors, answers, watchers and the cache, through real commands, jobs and HTTP."""
+
+from __future__ import annotations
+
+import hmac
+import json
+import re
+import socket
+import sys
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from threading import Thread
+from typing import Any, ClassVar
+
+import httpx
+import pytest
+
+from tests.support.terminal import Terminal
+from tests.support.waiting import until_now
+from warrener import Client, Refused
+
+pytestmark = pytest.mark.slow
+
+TOKEN, SECRET = "0123456789abcdefghijklmnopqrstuvwxyz", b"between us"
+DOCS = Path(__file__).parents[2] / "docs"
+
+
+class Outside(BaseHTTPRequestHandler):
+    """A server that answers each path with its next status, and then with 200."""
+
+    statuses: ClassVar = {"/ready": [404, 503], "/hook": [500]}
+    events: ClassVar[list[Any]] = []
+
+    def do_GET(self) -> None:
+        self.send_response((self.statuses[self.path] or [200]).pop(0))
+        self.end_headers()
+
+    def do_POST(self) -> None:
+        body = self.rfile.read(int(self.headers["Content-Length"]))
+        if not self.statuses[self.path] and self.headers["X-Warrener-Signature"] == signed(body):
+            self.events.extend(json.loads(body)["events"])
+        self.do_GET()
+
+
+def signed(body: bytes) -> str:
+    return f"sha256={hmac.digest(SECRET, body, 'sha256').hex()}"
+
+
+@pytest.fixture(scope="module")
+def outside() -> Iterator[str]:
+    with ThreadingHTTPServer(("127.0.0.1", 0), Outside) as server:
+        Thread(target=server.serve_forever).start()
+        yield f"127.0.0.1:{server.server_port}"
+        server.shutdown()
+
+
+@pytest.fixture(scope="module")
+def address() -> str:
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        return f"http://127.0.0.1:{free.getsockname()[1]}"
+
+
+@pytest.fixture(scope="module")
+def terminal(tmp_path_factory: pytest.TempPathFactory, outside: str, address: str) -> Iterator[Terminal]:
+    folder, secrets = map(tmp_path_factory.mktemp, ("data", "secrets"))
+    (secrets / "s").touch(0o600)
+    (secrets / "s").write_bytes(SECRET)
+    settings = {"LISTEN": address, "TOKEN": TOKEN, "SECRETS": secrets, "STAGE_HOSTS": outside, "STAGE_ROOTS": folder}
+    terminal = Terminal.at(folder, **{f"WARRENER_{name}": str(value) for name, value in settings.items()})
+    for page in ("data", "events"):
+        for n, text in enumerate(re.findall(r"```yaml\n(.*?)```", (DOCS / f"{page}.md").read_text(), re.DOTALL)):
+            (folder / f"{page}{n}.yaml").write_text(text)
+    with terminal.beside_up():
+        yield terminal
+
+
+@pytest.fixture
+def client(terminal: Terminal, address: str) -> Iterator[Client]:
+    with Client(address, token=TOKEN) as client:
+        yield client
+
+
+def ended(client: Client, **tasks: Any) -> dict[str, Any]:
+    run = client.submit({"workflow": "w", "tasks": tasks}).id
+    client.run(run).wait()
+    return {name: client.task(run, name) for name in tasks}
+
+
+def test_the_examples_of_the_pages(terminal: Terminal, client: Client) -> None:
+    assert "Announcements of sst/* start it." in terminal.gets("deploy", "data0.yaml", "data1.yaml")
+    client.submit(terminal.folder / "data0.yaml")
+    until_now(lambda: client.dataset("maps").versions)
+    assert "← sst/2026-03-01 v1  checked, by fetch" in terminal.gets("datasets", "show", "maps", "--upstream")
+    terminal.gets("sources", "apply", "events0.yaml")
+    terminal.gets("ingest", "granules", '{"id": 7, "size": 12, "day": "2026-03-01"}', "no JSON")
+    until_now(lambda: client.uptakes("source", "granules"))
+    assert "the event is no JSON" in terminal.gets("sources", "history", "granules")
+    assert "Version 2 of sst/2026-03-01 is retracted" in terminal.gets("retract", "sst/2026-03-01")
+
+
+def test_a_signed_webhook_comes_in_once_and_goes_out_in_order(client: Client, address: str, outside: str) -> None:
+    rule = {"map": {"announce": "hooked/{{ event }}"}}
+    client.apply_sources({"sources": {"signed": {**rule, "secret": "secret://s"}, "closed": rule}})
+    with pytest.raises(Refused, match="not public"):
+        client.subscribe("out", webhook=address, secret="secret://s")
+    client.subscribe("out", about=["data"], datasets=["hooked"], webhook=f"http://{outside}/hook", secret="secret://s")
+    with httpx.Client(base_url=address, headers={"Content-Type": "application/json"}, timeout=60) as stranger:
+        for path, body, of, status in [
+            ("hooks/signed", b"1", b"1", 202), ("hooks/signed", b"1", b"1", 202), ("hooks/signed", b"3", b"1", 401),
+            ("hooks/closed", b"3", b"3", 401), ("sources/signed/events", b"3", b"3", 401),
+            ("hooks/signed", b"2", b"2", 202),
+        ]:  # fmt: skip
+            assert stranger.post(path, content=body, headers={"X-Warrener-Signature": signed(of)}).status_code == status
+        until_now(lambda: len(Outside.events) >= 2)
+        assert [one["partition"] for one in Outside.events] == ["1", "2"]
+        headers = {"Authorization": f"Bearer {TOKEN}", "Last-Event-ID": str(Outside.events[0]["offset"])}
+        with stranger.stream("GET", "subscriptions/out/stream", headers=headers) as stream:
+            assert next(stream.iter_lines()) == f"id: {Outside.events[1]['offset']}"
+
+
+def test_sensors_wait_and_are_guarded(terminal: Terminal, client: Client, outside: str, address: str) -> None:
+    awaits = [
+        {"file": f"{terminal.folder}/in", "done": "_SUCCESS", "every": 1},
+        {"http": f"http://{outside}/ready", "every": 1},
+    ]
+    tasks = ended(
+        client,
+        makes={"job": {"shell": f"cd {terminal.folder}; mkdir in; sleep 1; echo ab > in/f; touch in/_SUCCESS"}},
+        waits={"awaits": awaits, "job": {"argv": ["test", "{{ awaited[0].size_bytes }}", "=", "3"]}},
+        file={"awaits": {"file": "/etc/passwd"}, "job": {"argv": ["true"]}},
+        http={"awaits": {"http": f"{address}/health"}, "job": {"argv": ["true"]}},
+    )
+    assert (tasks["waits"].state, tasks["file"].cause, tasks["http"].cause) == ("succeeded", "refused", "refused")
+    assert Outside.statuses["/ready"] == []
+
+
+def test_a_job_defers_and_a_stranger_with_its_token_ends_it(client: Client, address: str, tmp_path: Path) -> None:
+    job = {"shell": f"{sys.executable} -m warrener defer > {tmp_path}/token"}
+    run = client.submit({"workflow": "w", "tasks": {"a": {"defer": True, "job": job}}}).id
+    until_now(lambda: client.task(run, "a").state == "deferred", despite=Refused)
+    httpx.post(f"{address}/callbacks/{(tmp_path / 'token').read_text().strip()}", json={"output": 7}).raise_for_status()
+    until_now(lambda: client.task(run, "a").output == 7)
+
+
+def test_a_cached_job_goes_by_its_files(terminal: Terminal, client: Client, tmp_path: Path) -> None:
+    for text, then in (("a", ""), ("a", ""), ("b", "&& echo spoilt > out"), ("b", "")):
+        tasks = ended(
+            client,
+            makes={"job": {"shell": f"echo {text} > in"}},
+            copies={
+                "needs": ["makes"],
+                "cache": True,
+                "job": {"shell": f"tee out < in >> {tmp_path}/log", "inputs": ["in"], "outputs": ["out"]},
+            },
+            uses={"needs": ["copies"], "job": {"shell": f"cmp in out {then}"}},
+        )
+        assert tasks["uses"].state == "succeeded", tasks
+    assert (tmp_path / "log").read_text().split() == ["a", "b", "b"]
+    assert "4 asked = 1 returned + 0 waited + 3 executed" in terminal.gets("cache")

@@ -1,0 +1,76 @@
+"""A whole fleet on RabbitMQ, PostgreSQL and Serf: the mock orchestrator submits runs, and a worker is killed."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.mail_server import Authority, mail_server
+from tests.support.servers.installation import Fleet
+from tests.support.waiting import until
+from warrener import AsyncClient
+from warrener.core.errors import Unavailable
+
+ROOT = Path(__file__).parents[2]
+RUNS = 30
+VICTIM = "job-submission"
+
+
+@pytest.mark.serf
+async def test_killed_worker_loses_no_run_and_causes_an_alert_email(
+    tmp_path: Path, amqp_url: str, postgresql_url: str
+) -> None:
+    authority = Authority(tmp_path)
+    async with mail_server(tls=authority.server("127.0.0.1")) as smtp:
+        settings = {
+            "WARRENER_BROKER": amqp_url,
+            "WARRENER_STORE": postgresql_url,
+            "WARRENER_LISTEN": f"unix:{tmp_path}/gateway",
+            "WARRENER_SLOTS": "4",
+            "WARRENER_LEASE": "10s",
+            "WARRENER_MAIL_SERVERS": f"smtp://127.0.0.1:{smtp.port}",
+            "WARRENER_MAIL_CA": str(authority.file),
+            "WARRENER_MAIL_FROM": "warrener@lab.example",
+            "WARRENER_MAIL_TO": "admin@lab.example",
+        }
+        # "sqlite" only keeps the fleet from starting a private PostgreSQL; WARRENER_STORE names the database.
+        with Fleet(tmp_path / "fleet", database="sqlite", with_serf=True, settings=settings) as fleet:
+            fleet.start()
+            async with AsyncClient(settings["WARRENER_LISTEN"]) as client:
+                await until(client.workers, lambda workers: len(workers) == 3, despite=Unavailable, within_s=90)
+                orchestrator = await asyncio.create_subprocess_exec(
+                    *[sys.executable, "-m", "tests.chaos.mock_orchestrator", "--on", "settings", "--runs", str(RUNS)],
+                    *["--slow", "0.3", "--timeout", "200", "--history", str(tmp_path / "history.jsonl")],
+                    cwd=ROOT,
+                    env=os.environ | fleet.settings,
+                    stdout=asyncio.subprocess.PIPE,
+                    stderr=asyncio.subprocess.PIPE,
+                )
+                try:
+                    await until(lambda: _has_running_job(client), within_s=90)
+                    await asyncio.to_thread(fleet.kill, "job_submission")
+                    fleet.start("job_submission@2")
+                    output, errors = await orchestrator.communicate()
+                finally:
+                    if orchestrator.returncode is None:
+                        orchestrator.kill()
+                        await orchestrator.communicate()
+            (alert, *_) = await smtp.until_mails(1)
+
+    assert orchestrator.returncode == 0, errors.decode()
+    totals = json.loads(output.splitlines()[-1])
+    assert (totals["accepted"], totals["lost"], totals["doubled"]) == (RUNS, 0, 0)
+    assert alert["Subject"].startswith(f"[warrener] Worker lost: {VICTIM}")
+    assert smtp.recipients[0] == "admin@lab.example"
+
+
+async def _has_running_job(client: AsyncClient) -> bool:
+    for run in (await client.runs(state=["running"])).runs:
+        if any(task.state == "running" for task in (await client.status(run.id)).tasks):
+            return True
+    return False

@@ -1,0 +1,263 @@
+"""Functions of a user's own worker, called through `warrener up` as if they were here."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import subprocess
+import sys
+import threading
+from collections import Counter
+from collections.abc import Iterator
+from concurrent import futures
+from itertools import repeat
+from pathlib import Path
+
+import pytest
+
+from tests.support.waiting import until, until_now
+from warrener import AsyncClient, Client, TaskFailed
+from warrener.client.executor import CallExecutor
+from warrener.core.errors import Cause, GatewayUnavailable, InvalidWorkflow
+
+ROOT = Path(__file__).parents[2]
+APP = """\
+import time
+from pathlib import Path
+
+import warrener
+
+worker = warrener.Worker("sums")
+
+
+@worker.function
+async def add(a: int, b: int = 0) -> int:
+    return a + b
+
+
+@worker.function
+def note(name: str, n: int) -> int:
+    with open(name, "a") as file:
+        file.write(f"{n}\\n")
+    return n
+
+
+@worker.function
+async def wait_for(name: str) -> str:
+    import asyncio
+    Path(name + ".begun").touch()
+    try:
+        while not Path(name).exists():
+            await asyncio.sleep(0.02)
+    except asyncio.CancelledError:
+        Path(name + ".stopped").touch()
+        raise
+    return name
+
+
+@worker.function
+def breaks(how: str):
+    if how == "large":
+        return "x" * 70_000
+    raise ValueError(f"no such plot: {how}")
+"""
+
+
+class Up:
+    """A `warrener up` that serves the app above and the README's, and can be killed and started again."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.gateway = f"unix:{folder / 'state/gateway.sock'}"
+        self._process: subprocess.Popen[bytes] | None = None
+
+    def start(self) -> None:
+        ours = {name: value for name, value in os.environ.items() if not name.startswith("WARRENER_")}
+        screen = self.folder / "screen"
+        with screen.open("wb") as file:
+            self._process = subprocess.Popen(
+                [Path(sys.executable).with_name("warrener"), "up", "--app", "sums", "--app", "images", "--slots", "8"],
+                cwd=self.folder, stdout=file, stderr=subprocess.STDOUT,
+                env=ours | {"WARRENER_STATE": str(self.folder / "state"), "WARRENER_HONOUR_LOAD": "false"},
+            )  # fmt: skip
+        until_now(lambda: "Ctrl-C stops it" in screen.read_text(), within_s=240)
+
+    def kill(self) -> None:
+        assert self._process is not None
+        self._process.kill()
+        self._process.wait()
+
+
+@pytest.fixture(scope="module")
+def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
+    up = Up(tmp_path_factory.mktemp("calls"))
+    readme = (ROOT / "README.md").read_text()
+    (images,) = re.findall(r"^```python\n(from warrener import Worker\n.*?)^```$", readme, re.MULTILINE | re.DOTALL)
+    (up.folder / "images.py").write_text(images)
+    (up.folder / "sums.py").write_text(APP)
+    up.start()
+    yield up
+    up.kill()
+
+
+@pytest.fixture
+def client(up: Up) -> Iterator[Client]:
+    with Client(up.gateway) as client:
+        yield client
+
+
+def test_a_call_returns_what_the_function_returns(client: Client) -> None:
+    assert client.call("sums.add", a=1, b=2).result(60) == 3
+    assert client.call("sums.add", a="{{ params.args }}", b="").result(60) == "{{ params.args }}"
+    assert client.call("sums.add", a=1, once=True, task={"priority": 9}).result(60) == 1
+
+
+def test_a_failure_comes_back_with_its_cause_and_message(client: Client) -> None:
+    with pytest.raises(TaskFailed, match=r"sums\.breaks \(run \w{16}\): ValueError: no such plot: x") as raised:
+        client.call("sums.breaks", how="x").result(60)
+    assert raised.value.cause is Cause.ERROR
+    with pytest.raises(TaskFailed, match="the output has 70,002 bytes as JSON; at most 65,536 travel: write the data"):
+        client.call("sums.breaks", how="large").result(60)
+    with pytest.raises(TaskFailed, match=r"no function 'sums\.ad'; did you mean sums\.add") as raised:
+        client.call("sums.ad", a=1).result(60)
+    assert raised.value.cause is Cause.REFUSED
+    with pytest.raises(TaskFailed) as raised:
+        client.call("sums.wait_for", name="never", task={"timeout": 0.2}).result(60)
+    assert raised.value.cause is Cause.TIMEOUT
+    with pytest.raises(InvalidWorkflow, match=r"'add' is no function such as images\.thumbnail"):
+        client.call("add", a=1).result(60)
+    with pytest.raises(InvalidWorkflow, match="JSON cannot hold it"):
+        client.call("sums.add", a=object()).result(60)
+
+
+def test_a_cancelled_future_stops_its_function(client: Client, up: Up) -> None:
+    call = client.call("sums.wait_for", name="cancelled")
+    until_now((up.folder / "cancelled.begun").exists)
+    with pytest.raises(futures.TimeoutError):
+        call.result(0.01)
+    assert not (up.folder / "cancelled.stopped").exists()
+    assert call.cancel()
+    until_now((up.folder / "cancelled.stopped").exists)
+
+
+def test_a_client_that_is_closed_cancels_what_was_cancelled_and_leaves_the_rest(up: Up) -> None:
+    with Client(up.gateway) as client:
+        unwanted, wanted = (client.call("sums.wait_for", name=name) for name in ("unwanted", "wanted"))
+        until_now((up.folder / "unwanted.begun").exists)
+        until_now((up.folder / "wanted.begun").exists)
+        unwanted.cancel()
+    with pytest.raises(RuntimeError, match="the client is closed"):
+        client.call("sums.add", a=1)
+    with pytest.raises(GatewayUnavailable, match=r"the client was closed; run \w{16} goes on") as raised:
+        wanted.result(1)
+    until_now((up.folder / "unwanted.stopped").exists)
+    (up.folder / "wanted").touch()
+    run = str(raised.value).split("run ")[1].split()[0]
+    with Client(up.gateway) as client:
+        assert client.run(run).result(60) == {"wait_for": "wanted"}
+
+
+def test_a_map_keeps_order_and_holds_a_bounded_number_in_flight(client: Client) -> None:
+    taken = 0
+
+    def numbers() -> Iterator[int]:
+        nonlocal taken
+        while True:
+            taken += 1
+            yield taken
+
+    results = client.map("sums.add", a=numbers(), b=repeat(-1), in_flight=50)
+    for n in range(500):
+        assert next(results) == n
+        assert taken <= n + 50
+    results.close()
+
+
+def test_calls_come_back_as_they_end_whatever_the_others_do(client: Client, up: Up) -> None:
+    slow = client.call("sums.wait_for", name="slow")
+    until_now((up.folder / "slow.begun").exists)
+    quick = [client.call("sums.add", a=n) for n in range(20)]
+    ended = futures.as_completed([slow, *quick], timeout=60)
+    assert sorted(next(ended).result() for _ in quick) == list(range(20))
+    (up.folder / "slow").touch()
+    assert next(ended) is slow
+
+
+def test_threads_share_a_client(client: Client) -> None:
+    totals: Counter[int] = Counter()
+
+    def work(n: int) -> None:
+        totals[n] = sum(client.map("sums.add", a=range(50), b=repeat(n)))
+
+    threads = [threading.Thread(target=work, args=(n,)) for n in range(8)]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    assert totals == {n: 1225 + 50 * n for n in range(8)}
+
+
+def test_an_executor_runs_functions_elsewhere(client: Client, up: Up, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.syspath_prepend(up.folder)
+    import sums  # type: ignore[import-not-found]
+
+    with client.executor() as pool:
+        assert isinstance(pool, CallExecutor)
+        assert list(pool.map(sums.add, range(5), range(5))) == [0, 2, 4, 6, 8]
+        assert pool.submit("sums.add", a=1).result(60) == 1
+        last = pool.submit(sums.add, 2, b=3)
+    assert last.done()
+    with pytest.raises(RuntimeError, match="after shutdown"):
+        pool.submit(sums.add, 1)
+    pool = client.executor()
+    stuck = pool.submit(sums.wait_for, "stuck")
+    until_now((up.folder / "stuck.begun").exists)
+    pool.shutdown(cancel_futures=True)
+    assert stuck.cancelled()
+    until_now((up.folder / "stuck.stopped").exists)
+
+
+async def test_on_asyncio_a_call_is_awaited(up: Up) -> None:
+    async with AsyncClient(up.gateway) as client:
+        assert await client.call("sums.add", a=1) == 1
+        assert [n async for n in client.map("sums.add", a=range(300), in_flight=40)] == list(range(300))
+        call = client.call("sums.wait_for", name="awaited")
+        await until((up.folder / "awaited.begun").exists)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(call, 0.01)
+        await until((up.folder / "awaited.stopped").exists)
+
+
+async def test_a_waiting_client_works_within_a_running_loop_as_in_a_notebook(client: Client) -> None:
+    assert client.call("sums.add", a=1).result(60) == 1
+    assert await asyncio.wrap_future(client.call("sums.add", a=2)) == 2
+
+
+def test_calls_outlive_the_death_of_everything_and_none_is_lost_or_made_twice(client: Client, up: Up) -> None:
+    results = client.map("sums.note", name=repeat("notes"), n=range(1_000), in_flight=500)
+    seen = [next(results) for _ in range(200)]
+    up.kill()
+    up.start()
+    assert seen + list(results) == list(range(1_000))
+    assert _runs(client, "sums-note") == 1_000
+
+
+def _runs(client: Client, workflow: str) -> int:
+    page = client.runs(workflow=workflow, limit=400)
+    number = len(page.runs)
+    while page.next:
+        page = client.runs(workflow=workflow, limit=400, before=page.next)
+        number += len(page.runs)
+    return number
+
+
+def test_the_example_does_what_it_says(up: Up) -> None:
+    done = subprocess.run(
+        [sys.executable, ROOT / "examples/calls.py"],
+        env=os.environ | {"WARRENER_GATEWAY": up.gateway}, capture_output=True, text=True, timeout=240, check=True,
+    )  # fmt: skip
+    lines = done.stdout.splitlines()
+    assert lines[:2] == ["{'path': 'meadow-128.png', 'size': 128}", "meadow-0-64.png"]
+    assert "{'path': 'a-128.png', 'size': 128}" in lines[-2:]
+    assert any(line.startswith("None failed: error images.thumbnail (run ") for line in lines[-2:])

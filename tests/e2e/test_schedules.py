@@ -1,0 +1,52 @@
+"""A schedule, from its file to its history."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from tests.support.terminal import Terminal
+from tests.support.waiting import until_now
+
+pytestmark = pytest.mark.slow
+
+BEAT = """\
+workflow: beat
+params: {at: {type: string}}
+schedule: {every: 1s, zone: Asia/Kolkata, params: {at: "{{ logical }}"}}
+tasks:
+  note:
+    job: {argv: [sh, -c, 'echo "$0" >>LOG', "{{ params.at }}"]}
+"""
+RANGE = ("beat", "--from", "2020-01-01", "--to", "2020-01-01T00:00:03")
+
+
+def test_a_deployed_workflow_fires_and_is_backfilled(tmp_path: Path) -> None:
+    terminal, log, file = Terminal.at(tmp_path), tmp_path / "log", tmp_path / "beat.yaml"
+    file.write_text(BEAT.replace("LOG", str(log)))
+    with terminal.beside_up():
+        assert "beat is deployed as version 1. Its next fire is" in terminal.gets("deploy", "beat.yaml")
+        until_now(lambda: log.exists() and len(log.read_text().split()) >= 3)
+        assert "IST" in terminal.gets("schedules", "next", "beat")
+        terminal.gets("schedules", "pause", "beat", "--reason", "enough")
+        assert "paused" in terminal.gets("schedules")
+        assert "3 of 3 done." in terminal.gets("backfill", *RANGE)
+        assert "would start 0 runs" in terminal.gets("backfill", *RANGE, "--dry-run")
+        assert "3 of 3 done, 3 left out." in terminal.gets("backfill", *RANGE, "--failed")
+        assert "2019-12-31 18:30:02Z" in terminal.gets("runs")
+        assert "--yes" in terminal.types("backfill", *RANGE[:-1], "2020-01-01T01:00").stderr
+        assert "succeeded" in terminal.gets("schedules", "trigger", "beat", "-p", "at=007", "--watch")
+        file.write_text(file.read_text().replace("1s", "1h"))
+        assert "~ schedule.every" in terminal.gets("deploy", "beat.yaml")
+        assert "enough" in terminal.gets("schedules", "show", "beat")
+        assert "did you mean 'beat'" in terminal.types("schedules", "resume", "beet").stderr
+        run = terminal.submits("beat.yaml", "-p", "at=never", "--in", "1h", "--expires", "5m").split()[0]
+        assert "waits for its time" in terminal.gets("why", run)
+        terminal.gets("undeploy", "beat")
+        assert "triggered by" in terminal.gets("schedules", "history", "beat")
+        fires = json.loads(terminal.gets("schedules", "history", "beat", "-n", "1000", "--json"))["fires"]
+    noted = log.read_text().split()
+    assert len(noted) == len({*noted}) == sum(one["run"] is not None for one in fires)
+    assert {"007", "2020-01-01T00:00:02+05:30"} <= {*noted}

@@ -1,0 +1,125 @@
+"""Scripts take packages from where this system takes them, and name no server of their own."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import shutil
+import subprocess
+import sys
+import zipfile
+from collections.abc import Callable, Iterator
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from importlib.metadata import distribution
+from pathlib import Path
+from threading import Thread
+
+import pytest
+from uv import find_uv_bin
+
+from benchmarks import checkout as commit
+
+ROOT = Path(__file__).parents[2]
+PLACES = [
+    ".ci",
+    "docker-compose.yml",
+    "docs",
+    "examples",
+    "pyproject.toml",
+    "README.md",
+    "requirements",
+    "scripts",
+    "services",
+    "trials",
+]
+NEEDED = ("scripts/setup", "common/warrener/environments/pip_config.py")
+
+
+@pytest.fixture
+def checkout(tmp_path: Path) -> Path:
+    """Return a checkout whose one requirement is in its folder `simple/probe`, and on no public server."""
+    folder = tmp_path / "checkout"
+    for name in NEEDED:
+        (folder / name).parent.mkdir(parents=True)
+        shutil.copy(ROOT / name, folder / name)
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", folder / ".venv"], check=True)
+    (folder / ".venv/bin/uv").symlink_to(find_uv_bin())
+    wheel = folder / "simple/probe/probe-1-py3-none-any.whl"
+    wheel.parent.mkdir(parents=True)
+    with zipfile.ZipFile(wheel, "w") as files:
+        files.writestr("probe.py", "")
+        files.writestr("probe-1.dist-info/METADATA", "Metadata-Version: 2.1\nName: probe\nVersion: 1\n")
+        files.writestr("probe-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
+        files.writestr("probe-1.dist-info/RECORD", "")
+    (folder / "requirements").mkdir()
+    digest = hashlib.sha256(wheel.read_bytes()).hexdigest()
+    (folder / "requirements/run.lock").write_text(f"probe==1 --hash=sha256:{digest}\n")
+    (folder / "pyproject.toml").write_text('[project]\nname = "nothing"\nversion = "1"\n')
+    return folder
+
+
+@pytest.fixture
+def index(checkout: Path) -> Iterator[str]:
+    """Lend a package server that has the requirement."""
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=str(checkout))) as server:
+        thread = Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
+        thread.start()
+        yield f"http://127.0.0.1:{server.server_port}/simple"
+        server.shutdown()
+        thread.join()
+
+
+def by_variable(_home: Path, index: str, _wheels: Path) -> dict[str, str]:
+    return {"PIP_INDEX_URL": index}
+
+
+def by_file(home: Path, index: str, _wheels: Path) -> dict[str, str]:
+    (home / ".config/pip").mkdir(parents=True)
+    (home / ".config/pip/pip.conf").write_text(f"[global]\nindex-url = {index}\n")
+    return {}
+
+
+def by_folder_alone(_home: Path, _index: str, wheels: Path) -> dict[str, str]:
+    return {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(wheels)}
+
+
+@pytest.mark.parametrize("told", [by_variable, by_file, by_folder_alone])
+def test_what_is_installed_comes_from_where_pip_is_told(
+    checkout: Path, index: str, tmp_path: Path, told: Callable[[Path, str, Path], dict[str, str]]
+) -> None:
+    environ = {"PATH": "/usr/bin:/bin", "HOME": str(tmp_path), **told(tmp_path, index, checkout / "simple/probe")}
+    done = subprocess.run(
+        [checkout / "scripts/setup", "run"], env=environ, capture_output=True, text=True, check=False, timeout=60
+    )  # fails in the end: this checkout has no Warrener to install
+    assert list(checkout.glob(".venv/lib/*/site-packages/probe.py")), done.stderr
+
+
+def test_an_earlier_commit_takes_its_packages_from_there_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    repository = tmp_path / "repository"
+    (repository / "scripts").mkdir(parents=True)
+    (repository / "scripts/setup").write_text('#!/bin/sh\necho "$UV_DEFAULT_INDEX" >"${0%/*}/index"\n')
+    (repository / "scripts/setup").chmod(0o755)
+    for words in ("init -q", "add .", "-c user.name=ada -c user.email=ada@burrow.example commit -q -m first"):
+        subprocess.run(["git", *words.split()], cwd=repository, check=True)
+    monkeypatch.setattr(commit, "_ROOT", repository)
+    for name in ("UV_DEFAULT_INDEX", "UV_INDEX_URL", "PIP_NO_INDEX"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("PIP_INDEX_URL", "http://mirror.example/simple")
+    laid_out = commit.lay_out("HEAD", tmp_path / "earlier")
+    assert (laid_out / "scripts/index").read_text() == "http://mirror.example/simple\n"
+
+
+def test_no_script_image_or_page_names_a_package_server() -> None:
+    """What a person sets up once, for pip and for apt, is what every script takes."""
+    server = re.compile(r"pypi\.org|pythonhosted\.org|\w\.(debian|ubuntu)\.(org|com|net)|//[^/\s]*/simple\b")
+    files = [path for place in PLACES for path in [ROOT / place, *(ROOT / place).rglob("*")] if path.is_file()]
+    assert [path for path in files if server.search(path.read_text(errors="replace"))] == []
+
+
+@pytest.mark.parametrize("lock", sorted(path.name for path in (ROOT / "requirements").glob("*.lock")))
+def test_no_lock_knows_only_the_wheel_of_one_machine(lock: str) -> None:
+    single = re.findall(r"^(\w\S*==\S+).*\n +--hash=\S+$", (ROOT / "requirements" / lock).read_text(), re.MULTILINE)
+    assert [
+        one for one in single if "Tag: py3-none-any" not in distribution(one.partition("=")[0]).read_text("WHEEL")
+    ] == []

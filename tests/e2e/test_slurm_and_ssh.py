@@ -1,0 +1,229 @@
+"""A workflow whose jobs run by a real Slurm, or on a host behind a real sshd, though their worker is killed."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.servers.installation import Fleet
+from tests.support.servers.slurm import SlurmServer
+from tests.support.servers.sshd import SshServer
+from tests.support.ssh import shared_sshd
+from tests.support.terminal import Terminal, until_ready
+from tests.support.waiting import until_now
+from warrener import Client, InvalidWorkflow, Workflow
+
+EXPERIMENT = Path(__file__).parents[2] / "examples/experiment.yaml"
+COUNT = """\
+workflow: count
+tasks:
+  one:
+    job: {argv: [sh, -c, 'echo ran >> count; while [ ! -e go ]; do sleep 0.2; done; echo it is done']}
+  two:
+    needs: [one]
+    job: {argv: [sh, -c, 'wc -l < count > "$WARRENER_OUTPUT"']}
+"""
+
+
+FILES = """\
+workflow: files
+tasks:
+  bring:
+    stage: [{from: "file:words", to: data/words}]
+  sort:
+    needs: [bring]
+    job:
+      shell: |
+        umask 027
+        mkdir -p done/deep done/empty plots
+        sort data/words > done/deep/sorted
+        ln -s deep/sorted done/latest
+        printf '#!/bin/sh' > done/run; chmod 755 done/run
+        touch plots/a.png plots/b.png plots/waste
+        rm data/words; echo changed > data/other
+      inputs: [data]
+      outputs: [done, "plots/*.png"]
+  go-on:
+    needs: [sort]
+    job:
+      shell: |
+        umask 027
+        echo d >> done/deep/sorted; rm done/run
+        wc -l < data/words > done/count
+      inputs: [data, done]
+      outputs: [done]
+  fails:
+    needs: [go-on]
+    allow_failure: true
+    job: {argv: [sh, -c, "echo half > done/deep/sorted; exit 4"], inputs: [done], outputs: [done]}
+  forgets:
+    needs: [go-on]
+    allow_failure: true
+    job: {argv: [touch, new], inputs: [data/words], outputs: [new, nothing]}
+"""
+
+LEFT = {
+    "data": 0o755, "data/words": (0o644, "b\nc\na\n"),
+    "done": 0o750, "done/deep": 0o750, "done/deep/sorted": (0o640, "a\nb\nc\nd\n"), "done/latest": "deep/sorted",
+    "done/empty": 0o750, "done/count": (0o640, "3\n"),
+    "plots": 0o755, "plots/a.png": (0o640, ""), "plots/b.png": (0o640, ""),
+}  # fmt: skip
+
+
+def files_of_run(folder: Path) -> dict[str, object]:
+    """Return what a run has left: the modes of folders, the modes and texts of files, and where links lead."""
+    found: dict[str, object] = {}
+    for path in folder.rglob("*"):
+        mode = path.lstat().st_mode & 0o7777
+        there = mode if path.is_dir() else (mode, path.read_text())
+        found[str(path.relative_to(folder))] = str(path.readlink()) if path.is_symlink() else there
+    return found
+
+
+PLACES = {
+    "slurm": lambda folder: {"WARRENER_BATCH_SYSTEM": "slurm"},
+    "ssh": lambda folder: {"WARRENER_JOBS_AT": f"ssh://127.0.0.1:{shared_sshd().port}{folder}/there"},
+    "here": lambda folder: {},
+    "slurm by ssh": lambda folder: PLACES["slurm"](folder) | PLACES["ssh"](folder),
+}
+"""The settings that choose where jobs run."""
+
+
+@pytest.fixture
+def terminal(request: pytest.FixtureRequest, tmp_path: Path, sshd: SshServer, slurm: SlurmServer) -> Terminal:
+    terminal, cluster = Terminal.at(tmp_path), slurm.env if "slurm" in request.param else {}
+    python = tmp_path / "python"  # a login by SSH does not know the private Slurm
+    python.write_text("\n".join(["#!/bin/sh", *(f"export {name}='{value}'" for name, value in cluster.items())]))
+    python.write_text(f'{python.read_text()}\nexec {sys.executable} "$@"\n')
+    python.chmod(0o755)
+    terminal.environment.update(cluster, WARRENER_SSH=str(sshd.client))
+    terminal.environment.update(PLACES[request.param](tmp_path), WARRENER_SLOTS="50", WARRENER_JOBS_PYTHON=str(python))
+    (tmp_path / "count.yaml").write_text(COUNT)
+    return terminal
+
+
+@pytest.mark.parametrize("terminal", ["slurm", "ssh"], indirect=True)
+def test_a_workflow_runs_elsewhere_and_its_jobs_outlive_their_worker(terminal: Terminal) -> None:
+    up = terminal.starts("up")
+    try:
+        until_ready(up)
+        run = terminal.submits("count.yaml").split()[0]
+        (count,) = until_now(lambda: list(terminal.folder.glob("**/runs/*/count")))
+    finally:
+        up.kill()
+        up.communicate()
+    count.with_name("go").touch()
+    with terminal.beside_up():
+        assert "succeeded" in terminal.gets("status", run, "--watch")
+        assert "it is done" in terminal.gets("logs", run, "one")
+        assert count.read_text() == "ran\n"
+        assert f"run {run}" in terminal.gets("targets", "clean", "--older-than", "1ms", "--yes")
+    assert not count.exists()
+
+
+@pytest.mark.parametrize("terminal", PLACES, indirect=True)
+def test_a_workflow_that_names_its_files_gives_the_same_everywhere(terminal: Terminal) -> None:
+    (terminal.folder / "files.yaml").write_text(FILES)
+    (terminal.folder / "words").write_text("b\nc\na\n")
+    (terminal.folder / "samples.txt").write_text("1\n2\n6\n")
+    with terminal.beside_up(), Client(f"unix:{terminal.folder}/state/gateway.sock") as client:
+        experiment = client.submit(Workflow.from_yaml(EXPERIMENT.read_text()))
+        run = terminal.submits("files.yaml").split()[0]
+        experiment.result(timeout=90)
+        assert (terminal.folder / "results" / experiment.id / "summary.txt").read_text() == "3 samples, mean 3\n"
+        assert "succeeded" in terminal.gets("status", run, "--watch")
+        assert "its output nothing is not there" in terminal.gets("status", f"{run}/forgets")
+    assert files_of_run(terminal.folder / "state/site/runs" / run) == LEFT
+
+
+@pytest.mark.rabbitmq
+def test_it_gives_the_same_on_sites_that_share_no_folder(tmp_path: Path, slurm: SlurmServer, sshd: SshServer) -> None:
+    (tmp_path / "words").write_text("b\nc\na\n")
+    text = FILES.replace("file:words", f"file:{tmp_path}/words").replace("[bring]", "[bring]\n    site: west")
+    text = text.replace("inputs: [data, done]", "inputs: [data, done]\n      target: hpc")
+    text = text.replace("[go-on]", "[go-on]\n    site: west")
+    with Fleet(tmp_path, database="sqlite", settings={"WARRENER_STAGE_ROOTS": str(tmp_path)}) as fleet:
+        fleet.start("scheduler", "gateway", "data_staging")
+        hpc = {"WARRENER_TARGET": "hpc", "WARRENER_BATCH_SYSTEM": "slurm", **slurm.env}
+        for site, more in ("west", {}), ("login", hpc):
+            fleet.run(
+                site, [sys.executable, "-m", "warrener_services.job_submission"], **more,
+                WARRENER_SITE=site, WARRENER_SITE_ROOT=str(tmp_path / site), WARRENER_SSH=str(sshd.client),
+                WARRENER_OTHER_SITES=f"local=ssh://127.0.0.1:{sshd.port}{fleet.state}/site",
+                WARRENER_OTHER_SITES_PYTHON=sys.executable,
+            )  # fmt: skip
+        fleet.wait_until("gateway", (fleet.state / "gateway.sock").exists)
+        with Client(f"unix:{fleet.state}/gateway.sock") as client:
+            run = client.submit(Workflow.from_yaml(text))
+            run.result(timeout=90)
+        assert files_of_run(fleet.state / "site/runs" / run.id) == LEFT
+        assert all(any((tmp_path / site / "inputs").iterdir()) for site in ("west", "login"))
+
+
+TARGETS = """\
+targets:
+  hpc:
+    defaults: {memory: 50MiB, time: 5m}
+    largest: {memory: 1GiB, time: 1h}
+    options: {partition: [large]}
+    init: ['module() { if [ "$2" = sim/1 ]; then export LOADEDMODULES=sim/1 SIM=loaded; fi; }']
+programs:
+  sim: {hpc: {argv: [printenv], modules: [sim/1]}}
+  broken: {hpc: {argv: [printenv], modules: [sim/2]}}
+"""
+NAMED = """\
+workflow: named
+tasks:
+  sim:
+    job:
+      program: sim
+      args: [SIM, SLURM_JOB_PARTITION, SLURM_MEM_PER_NODE]
+      target: hpc
+      options: {partition: large}
+  broken:
+    allow_failure: true
+    job: {program: broken, target: hpc}
+"""
+
+
+def test_users_name_what_admins_have_described_of_a_cluster(tmp_path: Path, slurm: SlurmServer) -> None:
+    terminal = Terminal.at(tmp_path)
+    slurm.run("scontrol", "create", "PartitionName=large", "Nodes=ALL", "State=UP")
+    terminal.environment.update(slurm.env, WARRENER_BATCH_SYSTEM="slurm", WARRENER_TARGET="hpc")
+    (tmp_path / "targets.yaml").write_text(TARGETS)
+    (tmp_path / "named.yaml").write_text(NAMED)
+    (tmp_path / "wrong.yaml").write_text(NAMED.replace("partition: large", "partition: small"))
+    with terminal.beside_up():
+        assert "Version 1 holds" in terminal.gets("targets", "apply", "targets.yaml")
+        refused = terminal.types("submit", "wrong.yaml")
+        assert refused.returncode == 2
+        assert "jobs on hpc cannot have the partition 'small'; there are large" in refused.stderr
+        run = terminal.submits("named.yaml").split()[0]
+        assert "succeeded" in terminal.gets("status", run, "--watch")
+        assert terminal.gets("logs", run, "sim").split() == ["loaded", "large", "50"]
+        assert "the module sim/2 cannot be loaded on this host" in terminal.gets("status", f"{run}/broken")
+        checked = terminal.types("targets", "check", "hpc")
+        assert checked.returncode == 1
+        for says in ("it takes the partition large", "each line succeeds", "sim is there", "sim/2 cannot be loaded"):
+            assert says in checked.stdout
+        assert "these settings lead to the target hpc" in terminal.types("targets", "check", "other").stderr
+
+
+def test_the_worker_of_an_account_runs_the_jobs_of_its_owner_alone(tmp_path: Path) -> None:
+    terminal = Terminal.at(tmp_path)
+    terminal.environment.update(WARRENER_TARGET="hpc", WARRENER_ACCOUNT="ada42")
+    hpc = {"account": "per owner", "trust_owners": True, "accounts": {"ada": "ada42", "bob": "chem"}}
+    workflow = {"workflow": "own", "tasks": {"t": {"job": {"argv": ["true"], "target": "hpc"}}}}
+    workflow["tasks"]["items"] = {**workflow["tasks"]["t"], "for_each": [1, 2]}
+    with terminal.beside_up(), Client(f"unix:{tmp_path}/state/gateway.sock") as client:
+        client.apply_targets({"targets": {"hpc": hpc}}, after=0)
+        with pytest.raises(InvalidWorkflow, match="has no account on hpc"):
+            client.submit(workflow, owner="eve")
+        waiting = client.submit(workflow, owner="bob")
+        client.submit(workflow, owner="ada").result(timeout=60)
+        client.add(waiting.id, {"workflow": "own", "tasks": {"more": workflow["tasks"]["t"]}})
+        assert "WARRENER_TARGET=hpc WARRENER_ACCOUNT=chem" in terminal.gets("why", f"{waiting.id}/more")
+        client.pause_target("hpc")
+        until_now(lambda: any(worker.state == "drained" for worker in client.workers()))

@@ -1,0 +1,120 @@
+"""The sockets of a gateway, its token, and what it refuses at the door."""
+
+from __future__ import annotations
+
+import socket
+import stat
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import httpx
+import pytest
+
+from tests.support.gateway import TOKEN, running, settings_at
+from warrener.client.async_client import AsyncClient
+from warrener.config.settings import Settings
+from warrener.core.errors import InvalidSettings, Refused
+from warrener_services.gateway.__main__ import run
+
+
+async def test_the_socket_is_its_owners_alone_and_goes_with_the_gateway(settings: Settings) -> None:
+    path = settings.state / "gateway.sock"
+    async with running(settings):
+        assert stat.S_IMODE(path.stat().st_mode) == 0o600
+    assert not path.exists()
+
+
+async def test_a_second_gateway_on_the_socket_is_refused(settings: Settings, client: AsyncClient) -> None:
+    with pytest.raises(InvalidSettings, match="another gateway already listens"):
+        await run(settings)
+    assert (await client.health()).store
+
+
+async def test_the_socket_of_a_dead_gateway_is_replaced(settings: Settings) -> None:
+    with socket.socket(socket.AF_UNIX) as dead:
+        dead.bind(str(settings.state / "gateway.sock"))
+    async with running(settings) as client:
+        assert (await client.health()).store
+
+
+async def test_a_file_in_the_sockets_place_is_left_alone(settings: Settings) -> None:
+    (settings.state / "gateway.sock").write_text("precious")
+    with pytest.raises(InvalidSettings, match="is no socket"):
+        await run(settings)
+    assert (settings.state / "gateway.sock").read_text() == "precious"
+
+
+@pytest.mark.parametrize(
+    ("listen", "token", "sentence"),
+    [
+        ("http://127.0.0.1:8000", "", "needs a token"),
+        ("http://0.0.0.0:8000", TOKEN, "reachable from outside"),
+        ("https://127.0.0.1:8000", TOKEN, "speaks no TLS"),
+        ("http://127.0.0.1", TOKEN, "no address to listen on"),
+        ("tcp:80", TOKEN, "no address to listen on"),
+        ("unix:relative.sock", "", "no absolute path"),
+        (f"unix:/tmp/{'x' * 120}", "", "longer than 107 bytes"),
+    ],
+)
+async def test_an_unsafe_address_is_refused(tmp_path: Path, listen: str, token: str, sentence: str) -> None:
+    with pytest.raises(InvalidSettings, match=sentence):
+        await run(settings_at(tmp_path, listen=listen, token=token))
+
+
+@pytest.fixture
+def port() -> int:
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        free: int = probe.getsockname()[1]
+        return free
+
+
+async def test_on_tcp_everything_but_health_wants_the_token(tmp_path: Path, port: int) -> None:
+    url = f"http://127.0.0.1:{port}"
+    async with running(settings_at(tmp_path, listen=url, token=TOKEN)) as client:
+        assert (await client.runs()).runs == []
+        async with httpx.AsyncClient(base_url=url) as raw:
+            assert (await raw.get("/health")).status_code == 200
+            for path in ("/runs", "/openapi.json", "/health/", "/x/health", "/runs/health", "/HEALTH", "/nothing"):
+                answer = await raw.get(path)
+                assert (answer.status_code, answer.headers["WWW-Authenticate"]) == (401, "Bearer"), path
+                assert "WARRENER_TOKEN" in answer.json()["problems"][0]
+            assert (await raw.post("/health")).status_code == 401
+            for wrong in (TOKEN, f"bearer {TOKEN}", f"Bearer {TOKEN}x", f"Bearer {TOKEN[:-1]}", "Bearer", "Basic x"):
+                assert (await raw.get("/runs", headers={"Authorization": wrong})).status_code == 401, wrong
+
+
+async def test_other_addresses_are_for_trusted_networks_only(tmp_path: Path, port: int) -> None:
+    settings = settings_at(
+        tmp_path, listen=f"http://0.0.0.0:{port}", gateway=f"http://127.0.0.1:{port}", token=TOKEN, trust_network=True
+    )
+    async with running(settings), httpx.AsyncClient(base_url=settings.gateway_url) as raw:
+        assert (await raw.get("/health")).status_code == 200
+        assert (await raw.get("/runs")).status_code == 401
+
+
+async def test_a_large_body_is_refused_however_it_is_sent(raw: httpx.AsyncClient) -> None:
+    large = b" " * (1024 * 1024 + 1)
+
+    async def chunks() -> AsyncIterator[bytes]:
+        for start in range(0, len(large), 65_536):
+            yield large[start : start + 65_536]
+
+    for content in (large, chunks()):
+        answer = await raw.post("/alerts/1/ack", content=content, headers={"Content-Type": "application/json"})
+        assert answer.status_code == 413
+        assert "larger than 1024 KiB" in answer.json()["problems"][0]
+
+
+async def test_a_definition_that_is_too_large_for_a_run_that_goes_on_is_named(client: AsyncClient) -> None:
+    tasks = {"a": {"job": {"argv": ["echo", "x" * 1024 * 1024]}}}
+    with pytest.raises(Refused, match=r"the definition .* is larger than 1024 KiB; .* --rescue"):
+        await client.rerun("d1zpmjh0g7qbnmez", workflow={"workflow": "w", "tasks": tasks})
+
+
+async def test_browsers_are_told_to_take_nothing_for_a_page(raw: httpx.AsyncClient) -> None:
+    for path in ("/runs", "/nothing", "/health"):
+        headers = (await raw.get(path)).headers
+        assert headers["X-Content-Type-Options"] == "nosniff"
+        assert "default-src 'none'" in headers["Content-Security-Policy"]
+        assert "server" not in headers

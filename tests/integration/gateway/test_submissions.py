@@ -1,0 +1,223 @@
+"""What a gateway accepts is committed, once for each key; the rest is refused in words."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+
+from tests.support.gateway import WORKFLOW, load, running, settings_at
+from warrener.api.runs import RunAsked
+from warrener.broker.base import Delivery
+from warrener.broker.factory import open_broker
+from warrener.client.async_client import AsyncClient
+from warrener.config.settings import Settings
+from warrener.core.errors import InvalidWorkflow
+from warrener.core.ids import shard_of
+from warrener.db.base import Store
+from warrener.db.store import SqlStore
+from warrener.messages.base import decode
+from warrener.messages.control import Wake
+from warrener.messages.topology import control
+
+
+async def test_an_accepted_run_is_committed_when_the_answer_comes(client: AsyncClient, store: Store) -> None:
+    submitted = await client.submit(WORKFLOW, {"day": "sunday"}, key="k", owner="ada", priority=7)
+    row = await load(store, submitted.id)
+    assert (row.owner, row.key, row.state, row.priority) == ("ada", "k", "accepted", 7)
+    assert row.params == '{"day":"sunday"}'
+    accepted = await store.read(lambda tx: tx.runs.accepted(range(16), 10))
+    assert [run.id for run, _ in accepted] == [submitted.id]
+
+
+async def test_the_same_key_gives_the_same_run(client: AsyncClient) -> None:
+    first = await client.submit(WORKFLOW, key="k", owner="ada")
+    again = await client.submit(WORKFLOW, key="k", owner="ada")
+    other = await client.submit(WORKFLOW, key="k", owner="grace")
+    assert (first.new, again.new, other.new) == (True, False, True)
+    assert first.id == again.id != other.id
+
+
+async def test_the_same_key_at_the_same_time_gives_one_run(client: AsyncClient, store: Store) -> None:
+    runs = await asyncio.gather(*(client.submit(WORKFLOW, key="k", owner="ada") for _ in range(20)))
+    assert len({run.id for run in runs}) == 1
+    assert sum(run.new for run in runs) == 1
+    assert len(await store.read(lambda tx: tx.runs.accepted(range(16), 10))) == 1
+
+
+async def test_a_known_key_says_how_its_run_differs_from_what_was_asked(client: AsyncClient) -> None:
+    first = await client.submit(WORKFLOW, {"day": "sunday"}, key="k", owner="ada")
+    same = await client.submit(WORKFLOW, {"day": "sunday"}, key="k", owner="ada")
+    other_day = await client.submit(WORKFLOW, {"day": "monday"}, key="k", owner="ada")
+    other = await client.submit({**WORKFLOW, "workflow": "others"}, {"day": "sunday"}, key="k", owner="ada")
+    assert {run.id for run in (same, other_day, other)} == {first.id}
+    assert (first.note, same.note) == ("", "")
+    assert "other parameters" in other_day.note
+    assert "another workflow" in other.note
+
+
+async def test_submissions_that_come_together_are_committed_together(
+    raw: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    commits = 0
+    apply = SqlStore.apply
+
+    async def counted(self: SqlStore, work: Any) -> Any:
+        nonlocal commits
+        commits += 1
+        return await apply(self, work)
+
+    monkeypatch.setattr(SqlStore, "apply", counted)
+    bodies = [{"workflow": WORKFLOW, "key": f"k{n % 30}", "owner": "ada"} for n in range(40)]
+    answers = await asyncio.gather(*(raw.post("/runs", json=body) for body in bodies))
+    assert {answer.status_code for answer in answers} == {202}
+    runs = [answer.json()["runs"][0] for answer in answers]
+    assert len({run["id"] for run in runs}) == sum(run["new"] for run in runs) == 30
+    assert commits < 20
+
+
+async def test_a_submission_that_cannot_be_written_fails_alone(raw: httpx.AsyncClient, store: Store) -> None:
+    bodies = [{"workflow": WORKFLOW, "key": f"k{n}", "owner": "ada"} for n in range(12)]
+    assert (await raw.post("/runs", json=bodies[6])).status_code == 202
+    damage = "UPDATE runs SET params = '{' WHERE key = 'k6'"
+    await store.transact(lambda tx: tx.runs._connection.exec_driver_sql(damage))  # type: ignore[attr-defined]
+    bodies[6]["params"] = {"day": "sunday"}
+    answers = await asyncio.gather(*(raw.post("/runs", json=body) for body in bodies))
+    assert [answer.status_code for answer in answers] == [202] * 6 + [500] + [202] * 5
+
+
+async def test_a_workflow_of_several_mebibytes_is_taken_while_others_are_served(client: AsyncClient) -> None:
+    tasks = {f"t{n}": {"call": {"function": "app.noop", "args": {"x": "x" * 200}}} for n in range(5_000)}
+    submitting = asyncio.create_task(client.submit({"workflow": "large", "tasks": tasks}))
+    waits_s = [0.0]
+    while not submitting.done():
+        begun_s = asyncio.get_running_loop().time()
+        await client.runs()
+        waits_s.append(asyncio.get_running_loop().time() - begun_s)
+        await asyncio.sleep(0.05)
+    assert (await submitting).new
+    assert max(waits_s) < 2
+    tasks["t7"]["call"]["function"] = 7  # type: ignore[assignment]
+    with pytest.raises(InvalidWorkflow, match=r"t7.*function"):
+        await client.submit({"workflow": "large", "tasks": tasks})
+
+
+async def test_two_gateways_agree_on_a_key(client: AsyncClient, settings: Settings, tmp_path: Path) -> None:
+    other = settings_at(tmp_path, listen=f"unix:{tmp_path / 'other.sock'}")
+    async with running(other) as second:
+        both = [client, second] * 10
+        runs = await asyncio.gather(*(one.submit(WORKFLOW, key="k", owner="ada") for one in both))
+    assert len({run.id for run in runs}) == 1
+
+
+async def test_a_batch_is_accepted_whole_or_not_at_all(client: AsyncClient) -> None:
+    asked = [RunAsked(key=f"k{n}", params={"day": f"{n}"}) for n in range(5)]
+    runs = await client.submit_many(WORKFLOW, [*asked, asked[0]], owner="ada")
+    assert [run.new for run in runs] == [True] * 5 + [False]
+    assert runs[0].id == runs[-1].id
+    with pytest.raises(InvalidWorkflow, match=r"runs\[1\]: params.day: expected text"):
+        await client.submit_many(WORKFLOW, [RunAsked(key="x"), RunAsked(key="y", params={"day": 1})], owner="ada")
+    assert len((await client.runs()).runs) == 5
+
+
+async def test_every_problem_of_a_workflow_is_named(client: AsyncClient) -> None:
+    wrong = {"workflow": "plots", "tasks": {"a": {"need": []}, "b": {"job": {"argv": "x"}}}}
+    with pytest.raises(InvalidWorkflow) as caught:
+        await client.submit(wrong, owner="ada")
+    assert any("unknown field 'need'; did you mean 'needs'?" in problem for problem in caught.value.problems)
+    assert any("tasks.b.job.argv" in problem for problem in caught.value.problems)
+
+
+async def test_yaml_text_is_taken_and_its_problems_have_lines(raw: httpx.AsyncClient) -> None:
+    text = "workflow: hello\ntasks:\n  a:\n    job: {argv: [echo]}\n"
+    assert (await raw.post("/runs", json={"workflow": text})).status_code == 202
+    answer = await raw.post("/runs", json={"workflow": text.replace("argv", "arg")})
+    assert answer.status_code == 422
+    assert "workflow:4" in answer.json()["problems"][0]
+
+
+@pytest.mark.parametrize(
+    ("body", "status", "sentence"),
+    [
+        (b"{", 400, "the body is no JSON"),
+        (b"", 400, "the body is missing"),
+        (b'{"workflow": "\xff"}', 400, "the body is no JSON"),
+        (b"[]", 422, "expected a JSON object"),
+        (b'{"workflow": {}, "parms": {}}', 422, "parms: there is no such field; did you mean 'params'?"),
+        (b'{"key": "k"}', 422, "workflow: this field is missing"),
+        (b'{"workflow": {}, "owner": "Ada Lovelace"}', 422, "owner: "),
+    ],
+)
+async def test_a_body_that_cannot_be_read_is_refused_in_words(
+    raw: httpx.AsyncClient, body: bytes, status: int, sentence: str
+) -> None:
+    answer = await raw.post("/runs", content=body, headers={"Content-Type": "application/json"})
+    assert answer.status_code == status
+    assert sentence in answer.json()["problems"][0]
+
+
+@pytest.mark.parametrize("path", ["/runs", "/alerts/1/ack"])
+async def test_every_way_in_tells_broken_json_from_what_is_not_sent_as_json(raw: httpx.AsyncClient, path: str) -> None:
+    for content, content_type, status in (
+        (b"{", "application/json", 400),
+        (b'{"by": "\xff"}', "application/json", 400),
+        (b"{}", "text/plain", 415),
+        (b"{}", "", 415),
+        (b"{}", "application/json; charset=utf-8", 422),
+    ):
+        answer = await raw.post(path, content=content, headers={"Content-Type": content_type} if content_type else {})
+        assert answer.status_code == status, (content, content_type)
+        assert answer.json()["problems"]
+
+
+@pytest.mark.parametrize("moment", ["9999-12-31T23:59:59-14:00", "0001-01-01T00:00:00+23:59"])
+async def test_a_moment_at_the_edge_of_the_calendar_is_refused(
+    client: AsyncClient, raw: httpx.AsyncClient, moment: str
+) -> None:
+    answer = await raw.post("/runs", json={"workflow": WORKFLOW, "params": {"day": "d"}, "logical_time": moment})
+    assert answer.status_code == 422
+    assert "a moment lies between 0002-01-01 and 9998-12-31" in answer.json()["problems"][0]
+    submitted = await client.submit(WORKFLOW, {"day": "d"}, owner="ada")
+    assert [run.id for run in (await client.runs()).runs] == [submitted.id]
+
+
+async def test_owners_of_shards_are_woken(client: AsyncClient, settings: Settings) -> None:
+    broker = open_broker(settings.broker, name="scheduler")
+    try:
+        subscription = await broker.subscribe([control("scheduler", "wake")], prefetch=10)
+        submitted = await client.submit(WORKFLOW, owner="ada")
+        assert await _woken(await subscription.take(1)) == [shard_of(submitted.id)]
+        await client.cancel(submitted.id)
+        assert await _woken(await subscription.take(1)) == [shard_of(submitted.id)]
+    finally:
+        await broker.close()
+
+
+async def _woken(deliveries: Any) -> list[int]:
+    delivery: Delivery = deliveries[0]
+    return decode(delivery.kind, delivery.body, Wake).shards
+
+
+async def test_a_run_keeps_the_tags_and_the_note_that_it_came_with(client: AsyncClient) -> None:
+    first = await client.submit(WORKFLOW, {"day": "sunday"}, key="k", tags=["nightly", "north"], note="new masks")
+    await client.submit(WORKFLOW, {"day": "sunday"}, key="k", tags=["other"])
+    await client.submit_many(WORKFLOW, [RunAsked(key="plain"), RunAsked(key="many", tags=["nightly"])])
+    detail = await client.status(first.id)
+    assert (detail.tags, detail.note) == (["nightly", "north"], "new masks")
+    assert [run.key for run in (await client.runs(tags=["nightly"])).runs] == ["many", "k"]
+    assert [run.key for run in (await client.runs(tags=["nightly"], params={"day": "sunday"})).runs] == ["k"]
+    assert not (await client.runs(tags=["other"])).runs
+    assert not (await client.runs(outputs={"day": "sunday"})).runs
+
+
+async def test_tags_and_notes_are_bounded(client: AsyncClient, raw: httpx.AsyncClient) -> None:
+    for wrong in ("two words", "a,b", "", "a" * 65):
+        with pytest.raises(InvalidWorkflow, match=r"tags\.0: .*a tag is one word of up to 64 characters"):
+            await client.submit(WORKFLOW, tags=[wrong])
+    for fields in ({"tags": [str(n) for n in range(21)]}, {"note": "a" * 1001}):
+        assert (await raw.post("/runs", json={"workflow": WORKFLOW, **fields})).status_code == 422
+    answer = await raw.get("/runs", params={"param": "year"})
+    assert (answer.status_code, "expected NAME=VALUE, got the text 'year'" in answer.text) == (422, True)

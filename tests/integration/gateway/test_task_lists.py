@@ -1,0 +1,100 @@
+"""The tasks of a run through a gateway: in pages, by group, by change, and one alone."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+from typer.testing import CliRunner
+
+from tests.support.databases import run_row, task_row
+from warrener.client.async_client import AsyncClient
+from warrener.config.settings import Settings
+from warrener.core.errors import Conflict, InvalidWorkflow, Refused
+from warrener.core.ids import RunId
+from warrener.core.task_states import State
+from warrener.db.base import Changes, Store
+from warrener.db.queries import tasks as queries
+from warrener.db.rows.maps import MapRow
+from warrener.db.rows.tasks import TaskChange
+from warrener_services.cli.__main__ import app
+
+
+@pytest.fixture
+async def run(client: AsyncClient, store: Store) -> RunId:
+    """A map with three items, and a task that needs it."""
+    row = run_row(state="running", tasks=5)
+    tasks = [task_row(row.id, 0, name="m", state=State.DEFERRED), task_row(row.id, 1, name="last")]
+    tasks += [task_row(row.id, 2 + n, name=f"m[{n}]", parent=0) for n in range(3)]
+    maps = [MapRow(row.id, 0, 1, first=2, size=3, made=3)]
+    changes = Changes(new_runs=[row], new_tasks=tasks, new_maps=maps, needs=[(row.id, 0, 1, None)])
+    await store.transact(lambda tx: tx.write(changes))
+    return row.id
+
+
+async def test_a_reader_follows_changes_until_a_map_has_a_new_list(
+    client: AsyncClient, store: Store, run: RunId
+) -> None:
+    first = await client.tasks(run, limit=3)
+    assert [task.items and task.items.size for task in first.tasks] == [3, None, None]
+    failed = TaskChange(task_row(run, 2, state=State.FAILED, message="no"), State.READY, 0)
+    await store.transact(lambda tx: tx.write(Changes(tasks=[failed])))
+    rest = await client.tasks(run, after=first.next)
+    assert ([task.name for task in rest.tasks], rest.next, rest.changed) == (["m[1]", "m[2]"], None, None)
+    news = await client.tasks(run, since=first.changed)
+    assert [(task.name, task.message) for task in news.tasks] == [("m[0]", "no")]
+    assert (await client.tasks(run, since=news.changed)).tasks == []
+    assert (await client.groups(run)).groups[1].counts == {"failed": 1, "ready": 2}
+    await store.transact(lambda tx: tx.write(Changes(new_maps=[MapRow(run, 0, 1, first=5, size=1)])))
+    with pytest.raises(Conflict, match="read its tasks anew"):
+        await client.tasks(run, since=news.changed)
+
+
+async def test_an_impossible_page_is_refused_by_the_name_of_its_field(client: AsyncClient, run: RunId) -> None:
+    wrong: dict[str, Any] = {"since": "9" * 30, "after": 2**40, "limit": 1001, "state": "faild", "group": "g" * 1001}
+    for name, value in wrong.items():
+        with pytest.raises(Refused, match=name):
+            await client.tasks(run, **{name: value})
+
+
+async def test_a_look_at_a_task_or_its_log_reads_no_other_task(client: AsyncClient, run: RunId) -> None:
+    with patch.object(queries, "_task", wraps=queries._task) as read:
+        assert (await client.task(run, "last")).needs == ["m"]
+        await client.log_page(run, "last")
+    assert [call.args[0].name for call in read.call_args_list] == ["last", "last"]
+
+
+async def test_commands_page_through_tasks_and_count_groups(settings: Settings, run: RunId) -> None:
+    async def typed(*words: str) -> str:
+        env = {"WARRENER_GATEWAY": settings.listen_url, "WARRENER_STATE": str(settings.state)}
+        done = await asyncio.to_thread(CliRunner(env=env).invoke, app, words, catch_exceptions=False)
+        return " ".join(done.output.split())
+
+    page = await typed("tasks", run, "--group", "m", "--state", "ready", "--after", "2", "--limit", "1")
+    assert [name for name in ("m[0]", "m[1]", "m[2]") if name in page] == ["m[1]"]
+    assert "--after 3" in page
+    assert "There are no such tasks" in await typed("tasks", run, "--group", "other")
+    assert "m 3 ready" in await typed("groups", run)
+    assert f"`warrener tasks {run} --group m`" in await typed("logs", run, "m")
+
+
+@pytest.mark.parametrize("key", ["data/a.csv", "../why", "a/logs", "[/ ?#%"])
+async def test_an_item_is_found_whatever_its_key(client: AsyncClient, store: Store, run: RunId, key: str) -> None:
+    name = f"m[{key}]"
+    await store.transact(lambda tx: tx.write(Changes(new_tasks=[task_row(run, 5, name=name, parent=0)])))
+    assert (await client.task(run, name)).name == name
+    assert (await client.why_task(run, name)).task == name
+    assert await client.logs(run, name) == ""
+
+
+@pytest.mark.parametrize("output", [{"n": -1}, {"m": 1}, None, 7])
+async def test_the_skip_of_a_question_keeps_the_rules_of_its_fields(
+    client: AsyncClient, store: Store, run: RunId, output: Any
+) -> None:
+    section = '{"fields": {"n": {"type": "integer", "min": 1}}}'
+    question = task_row(run, 5, name="ask", kind="approve", section=section, state=State.DEFERRED)
+    await store.transact(lambda tx: tx.write(Changes(new_tasks=[question])))
+    with pytest.raises(InvalidWorkflow, match="output"):
+        await client.skip(run, "ask", succeeded=True, output=output)

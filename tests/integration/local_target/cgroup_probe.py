@@ -1,0 +1,86 @@
+"""Runs in a kernel of its own, and tells how it holds jobs: `test_control_groups.py` starts it.
+
+guest.py VERSION FOLDER      the version of control groups, and a folder to work in
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import sys
+import tempfile
+from dataclasses import asdict
+from pathlib import Path
+
+from warrener.core.ids import AttemptRef, RunId
+from warrener.targets import local
+from warrener.targets.base import Job, Resources, Seen
+from warrener.targets.cgroups import ControlGroups, find_groups
+from warrener.targets.local import LocalTarget
+
+NAME = "/warrener/jobs"
+NOBODY = 65534
+LIMIT = 8 * 1024**2
+HOG = "head -c 32000000 /dev/zero | tail -c 32000000 | wc -c"
+JOBS = {
+    "bounded": (
+        "cat /sys/fs/cgroup/warrener/jobs/*/cpu.max /sys/fs/cgroup/cpu/warrener/jobs/*/cpu.cfs_quota_us",
+        LIMIT,
+    ),
+    "too large": (f"{HOG}; exit 3", LIMIT),
+    "killed": ("kill -9 $$", LIMIT),
+    "forgiven": (f"{HOG}; exit 0", LIMIT),
+}
+
+
+async def run(target: LocalTarget, n: int, script: str, memory_bytes: int, folder: Path) -> dict[str, object]:
+    """Run a job to its end."""
+    ref = AttemptRef(RunId("0123456789abcdef"), n, 1)
+    job = Job(["/bin/sh", "-c", script], folder, env={"PATH": "/usr/bin:/bin"}, resources=Resources(0.5, memory_bytes))
+    started = await target.start(ref, job, note="")
+    while isinstance(end := (await target.look([started], 60))[ref], Seen):
+        pass
+    text = b"".join(piece.data for piece in target.recorded(started).read(10_000) if piece.stream == "stdout")
+    await target.forget(started)
+    return {**asdict(end), "printed": text.decode()}  # type: ignore[call-overload]
+
+
+async def jobs(groups: ControlGroups, folder: Path) -> dict[str, object]:
+    """Run all jobs."""
+    target = LocalTarget(folder / "attempts", groups)
+    return {
+        name: await run(target, n, script, memory_bytes, folder)
+        for n, (name, (script, memory_bytes)) in enumerate(JOBS.items())
+    }
+
+
+def delegated() -> str:
+    """Be a user whose unit has `Delegate=yes` and `DelegateSubgroup=programs`; return the group that is found."""
+    unit = Path("/sys/fs/cgroup/unit")
+    (unit / "programs").mkdir(parents=True)
+    os.setxattr(unit, "user.delegate", b"1")
+    (unit / "programs/cgroup.procs").write_text("0")
+    for one in (unit, unit / "programs"):
+        for name in (".", "cgroup.procs", "cgroup.subtree_control"):
+            os.chown(one / name, NOBODY, NOBODY)
+    Path("/sys/fs/cgroup/cgroup.subtree_control").write_text("+memory +cpu")
+    os.setresuid(NOBODY, NOBODY, NOBODY)
+    found = find_groups("")
+    return str(found and found.folders["memory"])
+
+
+def main(version: str, folder: Path) -> None:
+    """Tell everything in one line."""
+    local.START_WITHIN_S = 300.0  # the host of this kernel may be busy
+    groups = find_groups(NAME)
+    assert groups is not None
+    told = {"version": groups.version, "jobs": asyncio.run(jobs(groups, folder))}
+    told["left"] = [one.name for one in groups.folders["memory"].iterdir() if one.is_dir()]
+    if version == "2":
+        told["delegated"] = delegated()
+    sys.stdout.write(f"\nTOLD {json.dumps(told)}\n")
+
+
+if __name__ == "__main__":
+    main(sys.argv[1], Path(tempfile.mkdtemp(dir=sys.argv[2])))

@@ -1,0 +1,43 @@
+"""Secrets stay out of packs and of provenance."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from warrener.core.errors import Refused
+from warrener.fs.code_package import files_in, pack
+from warrener_services.gateway.provenance.collector import Hider
+
+
+@pytest.mark.parametrize("secret", [".env", ".ssh/id_ed25519", "state/orders.key", "private/token"])
+def test_a_link_brings_no_file_into_a_pack_that_is_left_out(tmp_path: Path, secret: str) -> None:
+    (tmp_path / secret).parent.mkdir(exist_ok=True)
+    (tmp_path / secret).write_text("hunter2")
+    (tmp_path / ".warrenerignore").write_text("private")
+    (tmp_path / "copy").symlink_to(".warrenerignore")
+    assert [one.name for one in files_in(pack(tmp_path).content)] == [".warrenerignore", "copy"]
+    (tmp_path / "logo.png").symlink_to(secret)
+    with pytest.raises(Refused, match=r"logo\.png"):
+        pack(tmp_path)
+
+
+@pytest.mark.parametrize(
+    "params",
+    [
+        {"credentials": {"user": "anna", "pw": "hunter2"}},
+        {"login": "anna/hunter2", "password": "hunter2"},
+        {"token": "abcd", "password": "abcd-hunter2", "login": "abcd-hunter2"},
+    ],
+    ids=["within", "before", "longer"],
+)
+def test_provenance_hides_a_secret_wherever_it_stands(params: dict[str, object]) -> None:
+    hidden = Hider().value({**params, "year": 2026})
+    assert "hunter2" not in str(hidden)
+    assert hidden["year"] == 2026
+
+
+def test_a_task_with_a_telling_name_is_no_secret() -> None:
+    definition = {"params": {"token": {"type": "string"}}, "tasks": {"get-token": {"job": {"argv": ["curl"]}}}}
+    assert Hider().value(definition) == definition

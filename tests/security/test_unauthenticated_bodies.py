@@ -1,0 +1,49 @@
+"""Slow, large and broken bodies at the routes that need no token."""
+
+from __future__ import annotations
+
+import asyncio
+from unittest.mock import AsyncMock
+
+import pytest
+
+from tests.support.gateway import TOKEN
+from warrener.core.errors import Refused
+from warrener_services.gateway.events.callbacks import checked_json
+from warrener_services.gateway.middleware.admission_control import Refusals
+from warrener_services.gateway.middleware.auth import Tokens
+from warrener_services.gateway.middleware.request_guard import Event, Guard
+from warrener_services.gateway.routes.events import open_router
+
+HEADERS = [(b"content-type", b"application/json"), (b"transfer-encoding", b"chunked")]
+HOOK = {"type": "http", "method": "POST", "path": "/hooks/s", "headers": HEADERS}
+LAST = {"type": "http.request", "body": b"1"}
+PART = {**LAST, "more_body": True}
+
+
+def guarding(app: AsyncMock) -> Guard:
+    return Guard(app, tokens=Tokens(TOKEN), refusals=Refusals(), open_routes=open_router.routes)
+
+
+async def test_slow_strangers_keep_no_webhook_out() -> None:
+    guard, silence = guarding(app := AsyncMock()), asyncio.Queue[Event]()
+    async with asyncio.TaskGroup() as tasks:
+        slow = [tasks.create_task(guard(HOOK, silence.get, AsyncMock())) for _ in range(70)]
+        await tasks.create_task(guard(HOOK, AsyncMock(side_effect=[PART, LAST]), AsyncMock()))
+        for one in slow:
+            one.cancel()
+    app.assert_awaited_once()
+
+
+@pytest.mark.parametrize(
+    ("last", "status"), [({"type": "http.disconnect"}, 400), ({**LAST, "body": bytes(2**18)}, 413)]
+)
+async def test_a_broken_or_large_body_reaches_no_route(last: Event, status: int) -> None:
+    await guarding(app := AsyncMock())(HOOK, AsyncMock(side_effect=[PART, last]), send := AsyncMock())
+    app.assert_not_awaited()
+    assert send.await_args_list[0].args[0]["status"] == status
+
+
+def test_a_large_answer_is_refused_before_its_items_are_examined() -> None:
+    with pytest.raises(Refused, match="bytes"):
+        checked_json([float("nan")] * 20_000, "output")

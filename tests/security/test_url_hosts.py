@@ -1,0 +1,26 @@
+"""Names of hosts that are none: each is refused with a sentence, never with an error of a library."""
+
+from __future__ import annotations
+
+import pytest
+
+from warrener.core.errors import Cause, TaskFailed
+from warrener.transfers.address_checks import checked
+from warrener.transfers.http import read_url
+
+NO_HOSTS = (
+    f"http://{'a' * 64}/", "http://xn--/", "http://a..b/", "http://.a/",
+    "http://\u2028/", "http://[::1/", "http://", "http:///x", "ftp://a/", "http://me:secret@a/",
+)  # fmt: skip
+
+
+@pytest.mark.parametrize("url", NO_HOSTS, ids=str)
+async def test_what_is_no_host_is_refused(url: str) -> None:
+    with pytest.raises(TaskFailed) as failed:
+        await checked(read_url(url).host, 80, frozenset())
+    assert failed.value.cause is Cause.REFUSED
+    assert "secret" not in str(failed.value)
+
+
+async def test_a_host_is_a_host() -> None:
+    assert await checked(read_url("http://127.0.0.1/x").host, 80, frozenset({"127.0.0.1"})) == ["127.0.0.1"]

@@ -1,0 +1,66 @@
+"""Rows that a disk or a hand has spoiled: a task is left aside, all others go on; once it is repaired, so does it.
+
+The simulation has no files. Damaged ones are met by `scripts/chaos mixed`, hostile jobs and the tests of the spool.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from random import Random
+from typing import Any
+
+from tests.simulation.store import Disk
+from tests.simulation.trace import Trace
+
+_SPOILED: dict[str, tuple[Any, ...]] = {
+    "policy": ("", "broken", "[]", '{"lease_s": "long"}'),
+    "section": ("", "{", "[1]"),
+    "weight": (0, -1),
+    "priority": (-3, 99),
+}
+
+
+class Damage:
+    """What was spoiled, and how it was before."""
+
+    def __init__(self, disk: Disk, rng: Random, trace: Trace) -> None:
+        self._disk, self._rng, self._trace = disk, rng, trace
+        self._before: dict[tuple[str, int], tuple[str, Any, Any]] = {}  # the column, its value, and the damaged one
+        self.tasks: set[tuple[str, int]] = set()
+        """Those that were ever spoiled."""
+
+    @property
+    def runs(self) -> set[str]:
+        """Those that cannot come to their end."""
+        return {run for run, _ in self._before}
+
+    def is_to_blame(self, event: Mapping[str, Any]) -> bool:
+        """Tell whether a program speaks of a damaged row; it may know one for a while after the repair."""
+        about = ("a row of the store cannot be worked with", "cannot work with a row")
+        return str(event["event"]).startswith(about) and any(run in str(event["row"]) for run, _ in self.tasks)
+
+    def spoil(self) -> None:
+        """Spoil a value of a task that is not final, if there is one."""
+        query = "SELECT run, n FROM tasks WHERE finished_at IS NULL ORDER BY run, n"
+        open_ = [task for task in self._disk.connection.execute(query).fetchall() if task not in self._before]
+        if not open_:
+            return
+        run, n = self._rng.choice(open_)
+        column = self._rng.choice(sorted(_SPOILED))
+        found = self._disk.connection.execute(f"SELECT {column} FROM tasks WHERE run = ? AND n = ?", (run, n))
+        was, damaged = found.fetchone()[0], self._rng.choice(_SPOILED[column])
+        self._before[run, n] = column, was, damaged
+        self.tasks.add((run, n))
+        self._trace.add("disk", "spoils", f"{run}/{n}", column)
+        self._replace(run, n, column, was, damaged)
+
+    def repair(self) -> None:
+        """Write everything as it was, unless a scheduler has written it anew since."""
+        for (run, n), (column, was, damaged) in self._before.items():
+            self._replace(run, n, column, damaged, was)
+        self._before.clear()
+
+    def _replace(self, run: str, n: int, column: str, old: Any, new: Any) -> None:
+        query = f"UPDATE tasks SET {column} = ? WHERE run = ? AND n = ? AND {column} = ?"
+        self._disk.connection.execute(query, (new, run, n, old))
+        self._disk.connection.commit()

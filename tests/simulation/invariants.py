@@ -1,0 +1,389 @@
+"""What must be true after every commit, and at the end. Looks into the database without the code under test."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter, defaultdict
+from collections.abc import Iterable
+from typing import Any
+
+from tests.simulation.corruption import Damage
+from tests.simulation.events.invariants import DataChecks
+from tests.simulation.executors import Ledger
+from tests.simulation.loop import SimLoop
+from tests.simulation.semantics import Course
+from tests.simulation.snapshots import RUNS, TASKS, RunSeen, TaskSeen
+from tests.simulation.store import LIMITS, Disk
+from tests.simulation.trace import Trace
+from tests.support import reference_joins
+from warrener.core.ids import AttemptRef, RunId
+from warrener.core.run_states import COUNTS_AS_CANCELLED
+from warrener.core.run_states import FINAL as FINAL_RUNS
+from warrener.core.task_states import FINAL, IN_FLIGHT, MOVES, Move, State
+from warrener.scheduling.graph import all_behind
+from warrener.worker.models import Identity
+from warrener_services.scheduler.lifecycle.successors import ASKS
+
+BY_HAND = {"v": 0}
+"""The output that a person gives a task which is passed over."""
+_BESIDES = ("SELECT * FROM maps", "SELECT count(*) FROM interventions")
+_MAPS = "SELECT n, first, size, made, ended, failed, is_open FROM maps WHERE run = ?"
+_WITHOUT_LIST = "SELECT n FROM maps WHERE run = ? AND size = 0 AND (made > 0 OR is_open)"
+"""The maps whose file is still being read, could not be read, or was empty."""
+
+
+def _reachable() -> dict[State, set[State]]:
+    """Say which states one commit may lead to: one or more moves, none of them a reopening."""
+    reached: dict[State, set[State]] = {state: {state} for state in State}
+    for _ in State:
+        for (state, what), after in MOVES.items():
+            if what is not Move.REOPEN:
+                for known in reached.values():
+                    if state in known:
+                        known.add(after)
+    return reached
+
+
+_REACHABLE = _reachable()
+
+
+class Checks:
+    """The promises."""
+
+    def __init__(self, loop: SimLoop, disk: Disk, ledger: Ledger, trace: Trace, damage: Damage) -> None:
+        """What is damaged is judged again once it is repaired."""
+        self._damage = damage
+        self._loop, self._disk, self._ledger, self._trace = loop, disk, ledger, trace
+        self._changes = -1
+        self._tasks: dict[tuple[str, int], TaskSeen] = {}
+        self._rows: object = None
+        self._runs: dict[str, RunSeen] = {}
+        self._needs: dict[str, list[tuple[int, int, str | None]]] = {}
+        self._overtaken: dict[str, set[int]] = defaultdict(set)
+        self.accepted: dict[tuple[str, str], str] = {}
+        """What clients were told: the run of each owner and key."""
+        self.reopened: set[str] = set()
+        """Runs that a person gave another go."""
+        self._course = Course(disk.connection, self.reopened, loop.violate)
+        self.data: DataChecks | None = None
+        ledger.on_order = self._course.ordered
+
+    # ── what clients see ─────────────────────────────────────────────────────────────────────────────────────
+
+    def was_accepted(self, owner: str, key: str, run: str) -> None:
+        """Hear that a client was told so: it must be committed, and always be the same run."""
+        known = self.accepted.setdefault((owner, key), run)
+        if known != run:
+            self._violate(f"the key {key} was given the runs {known} and {run}")
+        if self._one("SELECT count(*) FROM runs WHERE id = ? AND owner = ? AND key = ?", run, owner, key) != 1:
+            self._violate(f"the run {run} was accepted, but it is not in the store")
+
+    # ── after every commit ───────────────────────────────────────────────────────────────────────────────────
+
+    def committed(self) -> None:
+        changes = self._disk.connection.total_changes
+        if changes == self._changes:
+            return
+        self._changes = changes
+        if self.data is not None:
+            self.data.committed()
+        for ref in list(self._ledger.doing):
+            self._ledger.check(ref)
+        rows = [self._disk.connection.execute(query).fetchall() for query in (RUNS, TASKS, *_BESIDES)]
+        if (rows, self._damage.runs) == self._rows:
+            return  # most commits only extend leases
+        self._rows = rows, self._damage.runs
+        runs = {row[0]: RunSeen(*row) for row in rows[0]}
+        tasks = {(row[0], row[1]): _seen(row) for row in rows[1]}
+        self._notice_reopened(runs, tasks)
+        self._keep_all(runs, tasks)
+        hurt = self._damage.runs
+        for key, task in tasks.items():
+            if task.run in hurt:
+                continue
+            self._check_task(self._tasks.get(key), task, runs[task.run])
+        self._course.committed(runs, tasks, hurt)
+        self._check_runs(runs, tasks)
+        self._check_limits([task for task in tasks.values() if task.state in IN_FLIGHT and "@" in task.lane])
+        self._runs, self._tasks = runs, tasks
+
+    def _notice_reopened(self, runs: dict[str, RunSeen], tasks: dict[tuple[str, int], TaskSeen]) -> None:
+        """Notice runs whose tasks may begin again: inner ones of a further attempt, and revised ones that closed."""
+        closing = {task.run for task in self._tasks.values() if task.closes and (task.state in FINAL or not task.unmet)}
+        for run in runs.values():
+            is_tried_again = run.parent is not None and tasks[run.parent, run.parent_n].attempt > 1
+            if is_tried_again or (run.id in closing and self._runs[run.id].digest != run.digest):
+                self.reopened.add(run.id)
+
+    def _check_limits(self, limited: list[TaskSeen]) -> None:
+        """See that no more goes on under a name than its limit says."""
+        taken = Counter[str]()
+        for task in limited:
+            if (task.run, task.n) in self._damage.tasks:
+                continue  # a scheduler does not count a row that it has left aside
+            for word in task.lane.split("@")[0].split(","):
+                name, _, weight = word.partition("!")[0].partition("*")
+                taken[name] += int(weight or 1)
+        for name, number in taken.items():
+            if number > LIMITS.get(name, LIMITS["seat:*"]):
+                self._violate(f"{number} of the limit {name} are taken")
+
+    def _keep_all(self, runs: dict[str, Any], tasks: dict[tuple[str, int], TaskSeen]) -> None:
+        lost = [run for run in self._runs if run not in runs] + [key for key in self._tasks if key not in tasks]
+        if lost:
+            self._violate(f"rows are gone: {lost[:3]}")
+
+    def _check_task(self, was: TaskSeen | None, task: TaskSeen, run: RunSeen) -> None:
+        if was == task:
+            return
+        name = f"{task.run}/{task.n}"
+        before = was.state if was is not None else State.WAITING
+        if was is None or was.state is not task.state or was.attempt != task.attempt:
+            facts = (f"#{task.attempt}", f"{before}→{task.state}", task.worker or "-", task.cause or "")
+            self._trace.add("store", "task", name, *facts)
+        if task.state not in _REACHABLE[before] and task.run not in self.reopened:
+            self._violate(f"the task {name} went from {before} to {task.state}")
+        if was is not None and before in FINAL and task.run not in self.reopened:
+            self._violate(f"the final task {name} changed: {was} became {task}")
+        if was is not None and task.attempt < was.attempt:
+            self._violate(f"the task {name} went back from attempt {was.attempt} to {task.attempt}")
+        stopped = self._runs.get(task.run, run).state in ("cancelling", "cancelled") and task.run not in self.reopened
+        if was is not None and stopped and task.attempt > was.attempt and not (task.closes or task.cleans):
+            self._violate(f"the task {name} of a cancelled run got the attempt {task.attempt}")
+        self._check_result(name, task)
+
+    def _check_result(self, name: str, task: TaskSeen) -> None:
+        if task.state is State.SUCCEEDED and (task.message or "").startswith("from the cache"):
+            if json.loads(task.output) not in self._ledger.results:
+                self._violate(f"the cache gave {name} the output {task.output}, which no leader gave")
+        elif task.state is State.SUCCEEDED and task.attempt and task.kind != "workflow" and not task.reads:
+            ref = AttemptRef(RunId(task.run), task.n, task.attempt)
+            output = json.loads(task.output or "null")
+            if output not in (BY_HAND, *self._ledger.outputs.get(ref, ())):
+                self._violate(f"the output of {name} is {output}, which attempt {task.attempt} did not give")
+        if task.state is State.FAILED and task.cause == "lost" and json.loads(task.policy).get("on_lost") != "fail":
+            self._violate(f"the task {name} failed because its worker was lost; it should have been placed anew")
+        if task.state is State.FAILED and task.cause == "cancelled":
+            self._violate(f"the task {name} failed as cancelled, and nobody cancelled it")
+
+    def _check_runs(self, runs: dict[str, RunSeen], tasks: dict[tuple[str, int], TaskSeen]) -> None:
+        by_run: dict[str, dict[int, TaskSeen]] = defaultdict(dict)
+        for task in tasks.values():
+            by_run[task.run][task.n] = task
+        keys = {(row[1], row[2]) for row in runs.values()}
+        if len(keys) != len(runs):
+            self._violate("two runs have one key")
+        self._check_concurrency(runs.values())
+        for run, _, _, state, count, unfinished, failed, cancelled, finished_at, paused_at, *_ in runs.values():
+            if state in FINAL_RUNS and paused_at is not None:
+                continue  # it is about to go on, in parts
+            own = by_run[run]
+            if state == "accepted" and len(own) < count:
+                continue  # it is being written, in parts
+            wanted = (
+                len(own),
+                sum(task.state not in FINAL for task in own.values()),
+                sum(task.has_failed and not task.excused for task in own.values()),
+                sum(task.state in COUNTS_AS_CANCELLED for task in own.values()),
+            )
+            if (count, unfinished, failed, cancelled) != wanted:
+                self._violate(f"the run {run} counts {(count, unfinished, failed, cancelled)}, its tasks {wanted}")
+            done = state in FINAL_RUNS
+            is_between = state == "accepted" or runs[run].rerun_pending
+            if not is_between and (done != (unfinished == 0) or done != (finished_at is not None)):
+                self._violate(f"the run {run} is {state} with {unfinished} tasks unfinished")
+            if run not in self._damage.runs:
+                self._check_needs(run, own)
+
+    def _check_concurrency(self, runs: Iterable[RunSeen]) -> None:
+        """Check that no more runs are active with one key than its `max` allows."""
+        active = [run for run in runs if run.most_runs and run.state in ("running", "cancelling")]
+        counts = Counter(run.concurrency for run in active if run.id not in self._damage.runs)
+        for run in active:
+            if run.most_runs and counts[run.concurrency] > run.most_runs:
+                self._violate(f"{counts[run.concurrency]} runs with the key {run.concurrency} are active")
+
+    def _read_needs(self, run: str, own: dict[int, TaskSeen]) -> None:
+        """Read the edges of a run. A task that has begun stays as it is when a revision gives it other needs."""
+        query = "SELECT upstream, n, condition FROM needs WHERE run = ?"
+        needs = self._disk.connection.execute(query, (run,)).fetchall()
+        if run in self._needs:
+            self._overtaken[run] |= {n for _, n, _ in {*needs} ^ {*self._needs[run]} if own[n].parent is None}
+            self._overtaken[run] -= {n for n, task in own.items() if task.state is State.WAITING and task.unmet}
+        if own:
+            self._needs[run] = needs
+
+    def _check_needs(self, run: str, own: dict[int, TaskSeen]) -> None:
+        self._read_needs(run, own)
+        lists = self._check_maps(run, own)
+        reading = {n for (n,) in self._disk.connection.execute(_WITHOUT_LIST, (run,))}
+        maps = {n: items for n, items in lists.items() if n not in reading}
+        edges: dict[int, list[str | None]] = defaultdict(list)
+        chained: dict[int, str | None] = {}  # what a map says that another one follows, if it never had items
+        for upstream, n, condition in self._needs.get(run, ()):
+            need = own[upstream]
+            if condition == "each" and upstream in maps and need.state is not State.WAITING:  # else it finds others
+                edges[n].append("kept")
+                if not maps[upstream]:  # its items are forgotten
+                    chained[n] = {State.SKIPPED: "void", State.UPSTREAM_FAILED: "broken"}.get(need.state)
+                elif need.state in FINAL - {State.SUCCEEDED, State.SKIPPED} and run not in self.reopened:
+                    chained[n] = "broken"
+                continue
+            # Cancelling goes task by task; only a clean-up goes on then, and what follows an item.
+            is_heard = own[n].cleans or need.parent is not None
+            is_heard |= own[n].closes and (run, upstream) in self._damage.tasks  # a cancel spares no damaged task
+            over = need.state in FINAL and (need.state is not State.CANCELLED or is_heard)
+            has_begun = need.attempt > 0 or upstream in maps or need.state is State.SUCCEEDED
+            # A map that had items is cleaned up, even if a failure upstream ends it.
+            state = State.FAILED if condition == "began" and maps.get(upstream) else need.state
+            edges[n].append(reference_joins.edge(condition, state, need.case, has_begun=has_begun) if over else None)
+            if condition == "each":
+                chained[n] = edges[n][-1]
+        halted = {n for upstream, n, _ in self._needs.get(run, ()) if own[upstream].state is State.CANCELLED}
+        for task in own.values():
+            if run in self.reopened and task.n in halted:
+                continue  # what was cancelled before counts for what runs again, and what is being cancelled does not
+            left_out = task.parent in lists and task.n not in lists[task.parent]  # its map has other items by now
+            is_free = left_out or task.n in self._overtaken[run] or self._course.is_given(task)
+            # The map that it follows may have run again since.
+            is_free |= run in self.reopened and task.state is State.UPSTREAM_FAILED and bool(maps.get(task.n))
+            if task.state is not State.CANCELLED and not is_free:
+                self._check_join(task, edges[task.n], chained.get(task.n))
+
+    def _check_maps(self, run: str, own: dict[int, TaskSeen]) -> dict[int, range]:
+        """See that a map ends with its last item, and as its failures allow; return the numbers of their items."""
+        chained = {n for _, n, condition in self._needs.get(run, ()) if condition == "each"}
+        rows = self._disk.connection.execute(_MAPS, (run,)).fetchall()
+        for n, first, size, made, ended, failed, is_open in rows:
+            # Until it has a list, a map counts its reader.
+            items = [task for task in own.values() if task.parent == n and first <= task.n < first + (size or made)]
+            over = [task for task in items if task.state in FINAL]
+            own_ends = [task for task in over if task.state is not State.UPSTREAM_FAILED or task.cause == "awaits"]
+            bad = [task for task in own_ends if task.state not in (State.SUCCEEDED, State.SKIPPED)]
+            name, state = f"{run}/{n}", own[n].state
+            may_ask = '"approve"' in own[n].policy and own[n].cause != "approved"  # again, before it has a new list
+            if is_open != (state is State.DEFERRED) and (is_open or not (may_ask or own[n].cause == "awaits")):
+                self._violate(f"the map {name} is {state}, and its items are {'open' if is_open else 'closed'}")
+            if is_open and (made, ended, failed) != (len(items), len(over), len(bad)):
+                found = (len(items), len(over), len(bad))
+                self._violate(f"the map {name} counts {(made, ended, failed)} of its items, and has {found}")
+            # What follows a map that fails fast gets as many items as that one has begun.
+            is_done = state is State.SUCCEEDED and not self._course.is_given(own[n])
+            if is_done and len(over) != (made if n in chained else size):
+                self._violate(f"the map {name} succeeded with {len(over)} of {size} items")
+        return {n: range(first, first + size) for n, first, size, *_ in rows}
+
+    def _check_join(self, task: TaskSeen, edges: list[str | None], chained: str | None) -> None:
+        """See that the ends of its needs allow the state of a task.
+
+        `chained`: a map that could run ends like the one that it follows, if that has failed or has no items.
+        """
+        name, left = f"{task.run}/{task.n}", edges.count(None)
+        join = json.loads(task.policy).get("join", "all_succeeded")
+        if task.state is State.WAITING and task.unmet:
+            if task.unmet != left and not task.closes:  # such a task waits for all others, too
+                self._violate(f"the task {name} counts {task.unmet} needs unmet; {left} are")
+            return
+        if task.state is State.FAILED and task.cause == "error" and not task.attempt:
+            return  # its row was damaged while it waited
+        if task.state is State.SKIPPED and task.cause == "asked":
+            return  # a person, or its map, does without it
+        known = [edge for edge in edges if edge is not None]
+        early = (join == "any" and "kept" in known) or (join == "all_succeeded" and "broken" in known)
+        if left and not early:
+            self._violate(f"the task {name} ({join}) is {task.state} before what it needs: {edges}")
+        fate = reference_joins.fate(join, known)
+        has_looked = task.state in FINAL - {State.FAILED}  # a delay comes first, and a person, who may reject it
+        if fate == "run" and chained in ("void", "broken") and has_looked:
+            fate = "skip" if chained == "void" else "fail"
+        allowed = {State.UPSTREAM_FAILED: "fail", State.SKIPPED: "skip" if task.cause in ("case", "need") else "run"}
+        if fate != ("run" if task.cause == "awaits" else allowed.get(task.state, "run")):
+            self._violate(f"the task {name} is {task.state} ({task.cause}), and its needs ({join}) say: {fate} {edges}")
+
+    # ── the end ──────────────────────────────────────────────────────────────────────────────────────────────
+
+    def unfinished(self) -> list[str]:
+        """Name the accepted runs that are not final, with their tasks."""
+        found = []
+        for run in sorted(set(self._runs) | set(self.accepted.values())):
+            row = self._runs.get(run)
+            if row is None or row[3] not in FINAL_RUNS:
+                own = [f"{t.n}:{t.state}#{t.attempt}@{t.worker}" for t in self._tasks.values() if t.run == run]
+                found.append(f"{run} {row[3] if row else 'missing'} {own}")
+        return found
+
+    def held(self) -> list[str]:
+        """Name the runs with tasks that wait for a person."""
+        return sorted(
+            {task.run for task in self._tasks.values() if task.state is State.UNREACHABLE and task.due_at is None}
+        )
+
+    def following(self) -> set[str]:
+        """Name the runs with tasks that wait for the leader of a key."""
+        return {task.run for task in self._tasks.values() if (task.state, task.cause) == ("deferred", "cache")}
+
+    def asking(self) -> list[tuple[str, str]]:
+        """Name the tasks that wait for an answer, each with its run."""
+        return [(one.run, one.name) for one in self._tasks.values() if (one.state, one.message) == ("deferred", ASKS)]
+
+    def with_those_around(self, runs: set[str]) -> set[str]:
+        """Return these runs, those that they work for, and all that work for one of them."""
+        tops = {self._runs[run].parent or run for run in runs}
+        return {run.id for run in self._runs.values() if (run.parent or run.id) in tops}
+
+    def awaiting(self, runs: set[str]) -> set[str]:
+        """Return the runs that wait for one of these that has not ended, also through others."""
+        behind: dict[str, list[str]] = defaultdict(list)
+        for topic, run, wait in self._disk.connection.execute("SELECT topic, key, wait FROM interests"):
+            if topic == "loan" and self.state_of(run) not in FINAL_RUNS:
+                behind[run].append(wait.partition("/")[0])
+        return all_behind(runs, behind.__getitem__) - runs
+
+    def queued_behind(self, runs: set[str]) -> set[str]:
+        """Return the runs that cannot begin because these fill their key of `concurrency`."""
+        going = [run for run in map(self._runs.__getitem__, runs) if run.state != "accepted" and not run.finished_at]
+        keys = [run.concurrency for run in going]
+        waiting = [run for run in self._runs.values() if run.state == "accepted"]
+        return {run.id for run in waiting if run.most_runs and keys.count(run.concurrency) >= run.most_runs}
+
+    def crowded_out(self, workers: Iterable[Identity]) -> set[str]:
+        """Name the runs with a ready task for whose weight damaged tasks leave no worker enough slots."""
+        weights = {(run, n): one for run, n, one in self._disk.connection.execute("SELECT run, n, weight FROM tasks")}
+        held, most_free = Counter[str | None](), Counter[str]()
+        for key in self._damage.tasks & self._tasks.keys():
+            if self._tasks[key].state in IN_FLIGHT:
+                held[self._tasks[key].worker] += weights[key]
+        for who in workers:
+            most_free[who.kind] = max(most_free[who.kind], who.slots - held[who.name])
+        ready = (task for task in self._tasks.values() if task.state == "ready")
+        return {task.run for task in ready if weights[task.run, task.n] > max(1, most_free[task.kind])}
+
+    def state_of(self, run: str) -> str | None:
+        row = self._runs.get(run)
+        return None if row is None else row[3]
+
+    def left_over(self) -> dict[str, int]:
+        """Count what should be empty in the end."""
+        tables = ("outbox", "intents", "parked")
+        return {table: count for table in tables if (count := self._one(f"SELECT count(*) FROM {table}"))}
+
+    def uneven(self, schedulers: list[str]) -> dict[str | None, int]:
+        """Count the shards of each owner, unless these own all of them, each as many as the others."""
+        rows = self._disk.connection.execute("SELECT owner, count(*) FROM shards GROUP BY owner").fetchall()
+        owned = dict.fromkeys(schedulers, 0) | dict(rows)
+        even = owned.keys() == set(schedulers) and max(owned.values()) - min(owned.values()) <= 1
+        return {} if even else owned
+
+    def known(self, owner: str, key: str) -> bool:
+        return bool(self._one("SELECT count(*) FROM runs WHERE owner = ? AND key = ?", owner, key))
+
+    def _one(self, query: str, *values: Any) -> int:
+        count: int = self._disk.connection.execute(query, values).fetchone()[0]
+        return count
+
+    def _violate(self, sentence: str) -> None:
+        self._loop.violate(sentence)
+
+
+def _seen(row: tuple[Any, ...]) -> TaskSeen:
+    return TaskSeen(row[0], row[1], State(row[2]), *row[3:])

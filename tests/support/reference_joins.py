@@ -1,0 +1,39 @@
+"""Joins as the documentation tells them: a second, naive reading, to judge the tables of `warrener.scheduling.joins` by."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from warrener.core.task_states import State
+
+_BAD = ("failed", "expired", "cancelled", "upstream_failed")
+
+
+def edge(on: str | None, state: State, chosen: str | None, *, has_begun: bool = True) -> str:
+    """Tell whether an edge is kept, void or broken, now that the task before it has ended; or says nothing."""
+    if on == "over":
+        return "neutral"
+    only = {
+        "failed": ("failed", "expired"), "skipped": ("skipped",),
+        "began": ("succeeded", "failed", "cancelled") if has_begun else (),
+    }  # fmt: skip
+    if on in only:
+        return "kept" if state in only[on] else "void"
+    if state == "skipped":
+        return "void"
+    if on == "done":
+        return "kept" if state in ("succeeded", "failed", "expired") else "broken"
+    if state in _BAD:
+        return "broken"
+    return "kept" if on in (None, "succeeded", "each") or chosen in on.removeprefix("case:").split(",") else "void"
+
+
+def fate(join: str, edges: Sequence[str]) -> str:
+    """Tell what becomes of a task once everything that it needs has ended."""
+    broken, kept = edges.count("broken"), edges.count("kept")
+    if join == "all_done" or (join == "any" and kept):
+        return "run"
+    if broken:
+        return "fail"
+    enough = kept + edges.count("neutral") == len(edges) if join == "all_succeeded" else kept > 0
+    return "run" if enough else "skip"

@@ -1,0 +1,253 @@
+"""A private Slurm: a controller and nodes on 127.0.0.1, in a folder of their own, without systemd and control groups.
+
+Its daemons run as root, for a node's daemon becomes the user of each job.
+
+Slurm's accounting: its daemon, with a MariaDB of its own, on 127.0.0.1 and in a folder of their own.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+import shutil
+import socket
+import subprocess
+from collections.abc import Mapping
+from pathlib import Path
+
+from tests.support.servers.process import HOST, FleetError, Process, find_program, free_port, output_of
+
+_PACKAGES = "slurmdbd mariadb-server"
+_SBIN = (Path("/usr/sbin"),)
+_CONFIGURATION = """\
+AuthType=auth/munge
+AuthInfo=socket={folder}/munge/socket
+DbdHost={host}
+DbdAddr={address}
+DbdPort={port}
+SlurmUser=root
+StorageType=accounting_storage/mysql
+StorageHost={address}
+StoragePort={database_port}
+StorageUser=slurm
+StoragePass={password}
+StorageLoc=slurm
+PidFile={folder}/slurmdbd.pid
+"""
+
+
+class Accounting:
+    """The daemon and its database, for the Slurm in this folder. The daemon can be ended, and started again."""
+
+    def __init__(self, folder: Path, host: str) -> None:
+        self._folder, self._host = folder, host
+        self._port, self._database_port = free_port(), free_port()
+        self._database: Process | None = None
+        self._daemon: Process | None = None
+
+    @property
+    def settings(self) -> Mapping[str, object]:
+        """The lines of slurm.conf that lead there."""
+        return {
+            "AccountingStorageType": "accounting_storage/slurmdbd",
+            "AccountingStorageHost": HOST,
+            "AccountingStoragePort": self._port,
+            "AccountingStoragePass": self._folder / "munge" / "socket",
+        }
+
+    def start(self) -> None:
+        if self._database is None:
+            self._start_database()
+        command = [find_program("slurmdbd", package=_PACKAGES, places=_SBIN), "-D"]
+        env = {"SLURM_CONF": str(self._folder / "slurm.conf")}
+        self._daemon = Process.start("slurmdbd", command, log=self._folder / "slurmdbd.log", env=env)
+
+    @property
+    def daemon(self) -> Process:
+        if self._daemon is None:
+            raise FleetError("this accounting has not been started")
+        return self._daemon
+
+    def stop_daemon(self) -> None:
+        """Let accounting be away; its database stays."""
+        if self._daemon is not None:
+            self._daemon.stop(grace_s=5)
+            self._daemon = None
+
+    def stop(self) -> None:
+        self.stop_daemon()
+        if self._database is not None:
+            self._database.stop(grace_s=10)
+            self._database = None
+
+    def _start_database(self) -> None:
+        place, password = self._folder / "database", secrets.token_hex(16)
+        place.mkdir(mode=0o700)
+        shutil.chown(place, "mysql", "mysql")
+        install = find_program("mariadb-install-db", package=_PACKAGES, places=_SBIN)
+        options = ["--no-defaults", f"--datadir={place}", "--user=mysql"]
+        subprocess.run([install, *options, "--skip-test-db"], check=True, capture_output=True)
+        first = self._folder / "first.sql"
+        first.write_text(f"CREATE USER slurm IDENTIFIED BY '{password}';\nGRANT ALL ON slurm.* TO slurm;\n")
+        shutil.chown(first, "mysql", "mysql")
+        first.chmod(0o400)
+        server = find_program("mariadbd", package=_PACKAGES, places=_SBIN)
+        command = [
+            server, *options, f"--bind-address={HOST}", f"--port={self._database_port}", f"--socket={place}/socket",
+            f"--pid-file={place}/pid", f"--init-file={first}", "--innodb-lock-wait-timeout=900",
+            "--innodb-flush-log-at-trx-commit=0", "--skip-name-resolve",
+        ]  # fmt: skip
+        self._database = Process.start("mariadbd", command, log=self._folder / "mariadbd.log")
+        self._database.wait_until((place / "socket").exists)
+        configuration = self._folder / "slurmdbd.conf"
+        configuration.touch(0o600)
+        text = _CONFIGURATION.format(
+            folder=self._folder, host=self._host, address=HOST, port=self._port, password=password,
+            database_port=self._database_port,
+        )  # fmt: skip
+        configuration.write_text(text)
+
+
+_WANTS_NO_GROUPS = 23
+"""From this release on, a node has to be told that it has no control groups; earlier ones do not know the word."""
+_PACKAGES_SLURM = "slurmctld slurmd slurm-client munge"
+_CONFIGURATION_SLURM = """\
+ClusterName=trial
+SlurmctldHost={host}({address})
+SlurmctldPort={port}
+SlurmUser=root
+AuthType=auth/munge
+AuthInfo=socket={folder}/munge/socket,cred_expire={requeue_s}
+CommunicationParameters=NoCtldInAddrAny,NoInAddrAny
+ProctrackType=proctrack/linuxproc
+TaskPlugin=task/none
+JobAcctGatherType=jobacct_gather/none
+SelectType=select/cons_tres
+SelectTypeParameters=CR_Core_Memory
+StateSaveLocation={folder}/state
+SlurmdSpoolDir={folder}/spool-%n
+SlurmctldPidFile={folder}/slurmctld.pid
+SlurmdPidFile={folder}/slurmd-%n.pid
+SlurmdParameters=config_overrides
+SchedulerParameters=sched_min_interval=20000,batch_sched_delay=0
+ReturnToService=2
+MailProg=/bin/true
+{more}
+NodeName={nodes} NodeHostname={host} NodeAddr={address} Port={ports} CPUs={cpus} RealMemory=8000
+PartitionName=main Nodes=ALL Default=YES DefMemPerCPU=100 State=UP
+"""
+
+
+class SlurmServer:
+    """A Slurm whose controller can be frozen, killed and started again with the same state.
+
+    `more`: further lines of slurm.conf. `accounts`: whether it keeps accounts of its jobs, for `sacct`.
+    `requeue_s`: how long a job waits that was put back into the queue, which is the life of its credential.
+    """
+
+    def __init__(
+        self, folder: Path, *, nodes: int = 1, cpus: int = 8, more: Mapping[str, object] | None = None,
+        accounts: bool = False, requeue_s: int = 120,
+    ) -> None:  # fmt: skip
+        self.folder, self._nodes, self._cpus = folder, nodes, cpus
+        self.accounting = Accounting(folder, _host()) if accounts else None
+        settings = {**(more or {}), **(self.accounting.settings if self.accounting is not None else {})}
+        self._requeue_s = requeue_s
+        self._more = "\n".join(f"{name}={value}" for name, value in settings.items())
+        self._munged: Process | None = None
+        self._controller: Process | None = None
+        self._daemons: list[Process] = []
+
+    @property
+    def env(self) -> dict[str, str]:
+        """The variable that leads Slurm's commands here."""
+        return {"SLURM_CONF": str(self.folder / "slurm.conf")}
+
+    def start(self) -> None:
+        if os.geteuid() != 0:
+            raise FleetError("a private Slurm needs root: its nodes become the user of each job")
+        if self._munged is None:
+            self._configure()
+            self._start_munge()
+            if self.accounting is not None:
+                self.accounting.start()
+                self.accounting.daemon.wait_until(self._knows_the_cluster)
+        self.start_controller()
+        if not self._daemons:
+            self._daemons = [self._start_node(f"n{number}") for number in range(1, self._nodes + 1)]
+        self.controller.wait_until(self._is_ready)
+
+    def stop(self) -> None:
+        for process in (*self._daemons, self._controller, self._munged):
+            if process is not None:
+                process.thaw()
+                process.stop(grace_s=3)  # a node waits longer for jobs that have just ended
+        self._daemons, self._controller, self._munged = [], None, None
+        if self.accounting is not None:
+            self.accounting.stop()
+
+    def start_controller(self) -> None:
+        """Start the controller with the state that an earlier one has left."""
+        command = [_program("slurmctld"), "-D", "-f", self.folder / "slurm.conf"]
+        self._controller = Process.start("slurmctld", command, log=self.folder / "slurmctld.log", env=self.env)
+
+    @property
+    def controller(self) -> Process:
+        if self._controller is None:
+            raise FleetError("this Slurm has not been started")
+        return self._controller
+
+    def run(self, *command: str) -> str:
+        """Run one of Slurm's commands, and return what it prints."""
+        return output_of([str(_program(command[0])), *command[1:]], what=command[0], env={**os.environ, **self.env})
+
+    def _configure(self) -> None:
+        (self.folder / "state").mkdir(parents=True, exist_ok=True)
+        ports = [free_port() for _ in range(self._nodes)]
+        names = [f"n{number}" for number in range(1, self._nodes + 1)]
+        text = _CONFIGURATION_SLURM.format(
+            host=_host(), address=HOST, port=free_port(), folder=self.folder,
+            nodes=",".join(names), ports=",".join(map(str, ports)), cpus=self._cpus, more=self._more,
+            requeue_s=self._requeue_s,
+        )  # fmt: skip
+        (self.folder / "slurm.conf").write_text(text)
+        version = output_of([str(_program("slurmctld")), "-V"], what="slurmctld -V").split()[-1]
+        if int(version.split(".")[0]) >= _WANTS_NO_GROUPS:
+            (self.folder / "cgroup.conf").write_text("CgroupPlugin=disabled\n")
+
+    def _start_munge(self) -> None:
+        place = self.folder / "munge"
+        place.mkdir(mode=0o755)
+        key = place / "key"
+        key.write_bytes(secrets.token_bytes(64))
+        key.chmod(0o400)
+        command = [
+            _program("munged"), "--foreground", "--force", f"--key-file={key}", f"--socket={place}/socket",
+            f"--pid-file={place}/pid", f"--log-file={place}/log", f"--seed-file={place}/seed",
+        ]  # fmt: skip
+        self._munged = Process.start("munged", command, log=self.folder / "munged.log")
+        self._munged.wait_until((place / "socket").exists)
+
+    def _start_node(self, name: str) -> Process:
+        (self.folder / f"spool-{name}").mkdir(exist_ok=True)
+        command = [_program("slurmd"), "-D", "-N", name, "-f", self.folder / "slurm.conf"]
+        return Process.start("slurmd", command, log=self.folder / f"slurmd-{name}.log", env=self.env)
+
+    def _knows_the_cluster(self) -> bool:
+        """Let the accounting know this cluster; return whether it does."""
+        command = [str(_program("sacctmgr")), "-i", "add", "cluster", "trial"]
+        answer = subprocess.run(command, env={**os.environ, **self.env}, capture_output=True, text=True, check=False)
+        return "already exists" in answer.stdout or answer.returncode == 0
+
+    def _is_ready(self) -> bool:
+        command = [str(_program("sinfo")), "-h", "-o", "%t %D"]
+        answer = subprocess.run(command, env={**os.environ, **self.env}, capture_output=True, text=True, check=False)
+        return answer.stdout.strip() == f"idle {self._nodes}"
+
+
+def _host() -> str:
+    return socket.gethostname().partition(".")[0]
+
+
+def _program(name: str) -> Path:
+    return find_program(name, package=_PACKAGES_SLURM, places=[Path("/usr/sbin")])

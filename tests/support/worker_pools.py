@@ -1,0 +1,129 @@
+"""Crews for the drivers of pools: real processes, and compose as a program that says what compose says."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+from tests.support.waiting import until
+from warrener_services.autoscaler.config import Compose
+from warrener_services.autoscaler.drivers.compose import ComposeDriver
+from warrener_services.autoscaler.drivers.processes import ProcessDriver
+
+MEMBER = """
+import os, signal, sys, time
+open(os.environ["WARRENER_WORKER"] + ".env", "w").write(os.environ.get("COLOUR", ""))
+def end(*_):
+    sys.exit(0)
+def slow(*_):
+    with open(os.environ["WARRENER_WORKER"] + ".stops", "a") as stops:
+        stops.write("stop\\n")
+signal.signal(signal.SIGUSR1, signal.SIG_IGN if os.environ.get("STUBBORN") else end)
+signal.signal(signal.SIGTERM, slow if os.environ.get("STUBBORN") == "very" else end)
+open(os.environ["WARRENER_WORKER"] + ".up", "w").close()
+while True:
+    time.sleep(60)
+"""
+
+
+class Pool:
+    """Makes lives of the driver of one pool."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self.argv = [sys.executable, "-c", MEMBER]
+        self.environment = {**os.environ, "COLOUR": "blue"}
+        self.patience_s = 3600.0
+
+    def driver(self) -> ProcessDriver:
+        return ProcessDriver(
+            "pool", self.argv, self.folder / "pool", host="h", environment=self.environment,
+            patience_s=self.patience_s,
+        )  # fmt: skip
+
+    def pids(self) -> dict[int, int]:
+        return {int(path.stem): int(path.read_text().split()[0]) for path in (self.folder / "pool").glob("*.pid")}
+
+    async def all_up(self, *numbers: int) -> None:
+        async def up() -> bool:
+            return all((self.folder / f"pool-h-{number}.up").exists() for number in numbers)
+
+        await until(up)
+
+
+@asynccontextmanager
+async def pool_in(folder: Path) -> AsyncIterator[Pool]:
+    """Lend a pool of processes, which write into the current folder; whoever is left is killed."""
+    pool = Pool(folder)
+    try:
+        yield pool
+    finally:
+        driver = pool.driver()
+
+        async def gone() -> bool:
+            crew = await driver.look()
+            for number, pid in pool.pids().items():
+                if f"pool-h-{number}" in crew.working | crew.leaving:
+                    os.kill(pid, signal.SIGKILL)
+            return not crew.working | crew.leaving
+
+        await until(gone)
+        with contextlib.suppress(ChildProcessError):
+            while os.waitpid(-1, os.WNOHANG) != (0, 0):
+                pass
+
+
+DOCKER = """
+import json, pathlib, sys
+path = pathlib.Path(__file__).with_name("containers.json")
+known = json.loads(path.read_text()) if path.exists() else {}
+words = sys.argv[1:]
+with path.with_name("said").open("a") as said:
+    print(*words, file=said)
+match words:
+    case ["compose", "ps", "-q", "-a", "job"]:
+        print("\\n".join(known))
+        for one in [one for one in known if known[one].get("goes")]:
+            del known[one]
+    case ["compose", "up", "-d", "--no-recreate", "--scale", scale, "job"]:
+        total = int(scale.partition("=")[2])
+        service = {one: box for one, box in known.items() if not box["one_off"]}
+        for one in sorted(service, key=lambda one: service[one]["number"])[total:]:
+            del known[one]
+        for one in service.keys() & known.keys():
+            if not known[one]["running"]:
+                known[one] |= {"running": True, "started": known[one]["started"] + 1}
+        for number in range(1, total + 1):
+            taken = [box["number"] for box in known.values() if not box["one_off"]]
+            if number not in taken and len(taken) < total:
+                known[f"{number:x}" * 64] = {"running": True, "started": 1, "number": number, "one_off": False}
+    case ["inspect", "--format", _, *ids]:
+        for one in ids:
+            if one not in known:
+                sys.exit(f"Error: No such object: {one}")
+            box = known[one]
+            print(one, str(box["running"]).lower(), box["started"], box["number"], str(box["one_off"]).lower())
+    case ["update", "--restart=no", _]:
+        pass
+    case ["kill", "--signal=USR1", _]:
+        pass
+    case ["stop", one]:
+        known[one]["running"] = False
+    case ["rm", one]:
+        assert not known[one]["running"]
+        del known[one]
+    case _:
+        sys.exit(f"unknown: {words}")
+path.write_text(json.dumps(known))
+"""
+
+
+def compose_driver(docker: Path, patience_s: float = 60) -> ComposeDriver:
+    run = (sys.executable, str(docker / "docker.py"))
+    told = Compose(service="job", folder=docker, compose=(*run, "compose"), docker=run)
+    return ComposeDriver("jobs", told, patience_s=patience_s)

@@ -1,0 +1,21 @@
+"""Why there is no connection to the broker, in plain words."""
+
+from __future__ import annotations
+
+import errno
+
+import pytest
+from aiormq.exceptions import AMQPConnectionError
+
+from warrener.broker.rabbitmq.errors import explain
+
+
+@pytest.mark.parametrize(
+    ("number", "why"),
+    [(errno.ECONNREFUSED, "nothing listens there"), (errno.EHOSTUNREACH, "no route to that host: is it up")],
+)
+def test_a_host_without_a_route_is_not_said_to_refuse(number: int, why: str) -> None:
+    below = OSError(number, "Connect call failed ('10.0.0.9', 5672)")
+    error = AMQPConnectionError(*below.args)
+    error.__cause__ = below
+    assert why in explain(error)

@@ -1,0 +1,147 @@
+"""Frames that do not go through the AMQP library: they say the same as those that it writes and reads."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from aiormq import spec
+from hypothesis import example, given
+from hypothesis import strategies as st
+from pamqp.body import ContentBody
+from pamqp.frame import marshal, unmarshal
+from pamqp.header import ContentHeader
+
+from warrener.broker.base import Message
+from warrener.broker.rabbitmq.frames import Connection, Content, Taker, read_properties, write_content
+
+TAKEN, OTHER = 1, 2
+WORDS = st.text(max_size=60)
+MAYBE = st.none() | WORDS
+NAMES = st.text(max_size=32)
+"""Of headers: the library cuts them at 128 bytes."""
+
+
+def content(properties: spec.Basic.Properties, body: bytes, channel: int, most: int = 10) -> bytes:
+    parts = [marshal(ContentBody(body[at : at + most]), channel) for at in range(0, len(body), most)]
+    return marshal(ContentHeader(properties=properties, body_size=len(body)), channel) + b"".join(parts)
+
+
+def delivery(number: int, body: bytes, channel: int = TAKEN) -> bytes:
+    frame = spec.Basic.Deliver("queue", number, redelivered=number % 2 == 0, exchange="", routing_key="key")
+    return marshal(frame, channel) + content(spec.Basic.Properties(message_id=str(number)), body, channel)
+
+
+async def sifted(pieces: list[bytes], taker: Taker) -> bytes:
+    """Return what the library reads of a stream that arrives in these pieces."""
+    stream = asyncio.StreamReader()
+    connection = Connection("amqp://localhost/")
+    connection.takers[TAKEN] = taker
+    factory = connection.kwargs["transport_factory"]
+
+    class Given:
+        async def create(self, *_: Any, **__: Any) -> Any:
+            return stream, None
+
+    factory._factory = Given()
+    reader, _ = await factory.create(connection.url)
+    left = b""
+    for piece in pieces:
+        stream.feed_data(piece)
+    stream.feed_eof()
+    try:
+        while not reader.at_eof():
+            left += await reader.readexactly(1)
+    except asyncio.IncompleteReadError as error:
+        left += error.partial
+    await connection.close()
+    return left.replace(b"\x08\0\0\0\0\0\0\xce", b"")
+
+
+@given(
+    kind=WORDS, message_id=WORDS, reply_to=MAYBE, correlation_id=MAYBE, priority=st.integers(0, 9),
+    durable=st.booleans(), expires=st.none() | st.integers(0, 10_000), body=st.binary(max_size=40),
+    headers=st.dictionaries(NAMES, WORDS, max_size=3),
+)  # fmt: skip
+@example(body=b"", expires=1001, headers={}, durable=True, kind="k", message_id="m", reply_to=None,
+         correlation_id=None, priority=4)  # fmt: skip
+def test_what_is_written_says_the_same_to_the_library_and_to_us(body, expires, headers, durable, **said):
+    lives = None if expires is None else timedelta(milliseconds=expires)
+    message = Message("", "key", body=body, expires=lives, headers=headers, durable=durable, **said)
+    header, *parts = write_content(message, 7, 16)
+    _, channel, read = unmarshal(header)
+    assert isinstance(read, ContentHeader)
+    properties = read.properties
+    assert (channel, read.body_size, properties.content_type) == (7, len(body), "application/json")
+    assert (properties.message_type, properties.message_id, properties.priority) == (
+        said["kind"], said["message_id"], said["priority"],
+    )  # fmt: skip
+    assert (properties.reply_to, properties.correlation_id) == (said["reply_to"], said["correlation_id"])
+    assert (properties.headers or {}, properties.delivery_mode) == (headers, 2 if durable else 1)
+    assert properties.expiration == (None if expires is None else str(expires))
+    assert b"".join(unmarshal(part)[2].value for part in parts) == body
+    ours = read_properties(header[7:-1])
+    assert ours._asdict() == {**said, "headers": headers}
+
+
+async def test_deliveries_are_taken_however_the_stream_is_cut_and_the_rest_is_the_librarys():
+    others = [marshal(spec.Basic.CancelOk("queue"), TAKEN), delivery(9, b"for others", OTHER)]
+    stream = delivery(1, b"") + others[0] + delivery(2, b"a long body of three frames") + others[1] + delivery(3, b"x")
+    for step in (1, 7, 50, len(stream)):
+        heard: list[Content] = []
+        pieces = [stream[at : at + step] for at in range(0, len(stream), step)]
+        assert await sifted(pieces, Taker(delivered=heard.append)) == b"".join(others)
+        assert [(one.number, one.redelivered, one.properties.message_id, one.body) for one in heard] == [
+            (1, False, "1", b""), (2, True, "2", b"a long body of three frames"), (3, False, "3", b"x"),
+        ]  # fmt: skip
+        assert heard[0].words == ("queue", "", "key")
+
+
+async def test_confirms_and_returned_messages_are_taken_by_whoever_hears_them():
+    heard: list[Any] = []
+    back = marshal(spec.Basic.Return(312, "NO_ROUTE", "orders", "job"), TAKEN)
+    back += content(spec.Basic.Properties(message_id="lost"), b"body", TAKEN)
+    stream = back + marshal(spec.Basic.Ack(3, multiple=True), TAKEN) + marshal(spec.Basic.Nack(4), TAKEN)
+    taker = Taker(
+        returned=lambda one: heard.append((one.words, one.properties.message_id)),
+        confirmed=lambda *said: heard.append(said),
+    )
+    assert await sifted([stream], taker) == b""
+    assert heard == [(("NO_ROUTE", "orders", "job"), "lost"), (3, True, True), (4, False, False)]
+    assert await sifted([stream], Taker()) == stream
+
+
+@pytest.mark.parametrize("said", [b"AMQP\0\0\x09\x01", b"HTTP/1.1 400 Bad Request\r\n\r\n"])
+async def test_what_is_no_amqp_reaches_the_library_as_it_is(said):
+    assert await sifted([said], Taker()) == said
+
+
+def nested(depth: int) -> bytes:
+    value = b"V"
+    for _ in range(depth):
+        value = b"A" + len(value).to_bytes(4, "big") + value
+    return value
+
+
+@pytest.mark.parametrize(
+    "value",
+    [b"T" + b"\xff" * 8, nested(1_000), b"A" + (100_000).to_bytes(4, "big") + b"V" * 100_000],
+    ids=["a moment that no calendar has", "lists in lists", "a list that takes long to read"],
+)
+def test_headers_that_are_nobodys_are_left_out(value):
+    table = b"\x04when" + value
+    header = b"\0\x3c\0\0" + bytes(8) + b"\x20\x80" + len(table).to_bytes(4, "big") + table + b"\x02id"
+    assert (read_properties(header).headers, read_properties(header).message_id) == ({}, "id")
+
+
+def test_words_that_are_no_text_can_be_written_again() -> None:
+    """A message that makes no sense is parked with the words of its sender."""
+    word = bytes((255,)) + b"\xff" * 255
+    header = bytes(12) + bytes((0x04, 0xA0)) + word + bytes((0,)) + word
+    found = read_properties(header)
+    assert (found.kind, found.correlation_id) == ("?" * 255, "?" * 255)
+    message = Message("e", "k", found.kind, b"", "é" * 255, correlation_id=found.correlation_id)
+    [written] = write_content(message, 1, 1000)
+    assert b"?" * 255 in written

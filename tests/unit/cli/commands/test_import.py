@@ -1,0 +1,71 @@
+"""`warrener import` says which lines of somebody else's file are lost, and submits no workflow that lacks some."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner
+
+from warrener.workflow.loader import read_workflow
+from warrener_services.cli.__main__ import app
+
+
+@pytest.fixture
+def dag(tmp_path: Path) -> str:
+    (tmp_path / "a.sub").write_text("executable = /bin/true\nqueue\n")
+    (tmp_path / "x.dag").write_text("JOB A a.sub\nJOB B a.sub\nPARENT A CHILD B\nSERVICE S a.sub\n")
+    return str(tmp_path / "x.dag")
+
+
+def test_a_check_names_the_line_that_is_lost_and_ends_with_1(dag: str) -> None:
+    checked = CliRunner().invoke(app, ["import", dag, "--check"])
+    assert checked.exit_code == 1
+    assert "x.dag:4" in checked.stdout
+    verdicts = json.loads(CliRunner().invoke(app, ["import", dag, "--check", "--json"]).stdout)["verdicts"]
+    assert [one["line"] for one in verdicts if one["verdict"] == "no"] == [4]
+
+
+def test_the_written_workflow_begins_with_the_lines_that_are_lost(dag: str, tmp_path: Path) -> None:
+    written = CliRunner().invoke(app, ["import", dag, "-o", str(file := tmp_path / "x.yaml")])
+    assert "not carried over whole" in written.stderr
+    assert "# Made of x.dag. Not carried over whole:" in file.read_text()
+    assert read_workflow(file).task_names == ("A", "B")
+
+
+def test_a_workflow_that_lacks_lines_is_not_submitted(dag: str) -> None:
+    assert "would be missing" in str(CliRunner().invoke(app, ["import", dag, "--submit"]).exception)
+
+
+def test_a_check_rejects_what_the_import_rejects(dag: str) -> None:
+    checked, written = (
+        CliRunner().invoke(app, ["import", dag, "--name", "No Name", *more]) for more in (["--check"], [])
+    )
+    assert "--name" in str(written.exception)
+    assert str(checked.exception) == str(written.exception)
+
+
+def test_config_replaces_job_properties_and_a_property_option_wins(tmp_path: Path) -> None:
+    (tmp_path / "app").mkdir()
+    (tmp_path / "app/workflow.xml").write_text(
+        '<workflow-app name="w"><start to="a"/><action name="a"><shell><exec>${a}${b}${c}</exec></shell>'
+        '<ok to="e"/><error to="e"/></action><end name="e"/></workflow-app>'
+    )
+    (tmp_path / "app/job.properties").write_text("a=job\nc=job")
+    config, output = tmp_path / "other.properties", tmp_path / "w.yaml"
+    command = [
+        "import",
+        str(tmp_path / "app/workflow.xml"),
+        "--config",
+        str(config),
+        "-D",
+        "b=option",
+        "-o",
+        str(output),
+    ]
+    assert "other.properties" in str(CliRunner().invoke(app, command).exception)
+    config.write_text("a=config\nb=config")
+    assert CliRunner().invoke(app, command).exit_code == 0
+    params = read_workflow(output).definition["params"]
+    assert [params[name].get("default") for name in "abc"] == ["config", "option", None]

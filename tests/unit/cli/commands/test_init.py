@@ -1,0 +1,41 @@
+"""First workflows: right as they are written, and never over somebody's file."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner
+
+from warrener.core.errors import Refused
+from warrener.workflow.loader import read_workflow
+from warrener_services.cli.__main__ import app
+from warrener_services.cli.commands.init import _FOLDER, TEMPLATES, write_template
+from warrener_services.cli.sweep import read_rows
+
+
+@pytest.mark.parametrize("template", TEMPLATES)
+def test_a_template_is_a_right_workflow_with_right_rows(template: str, tmp_path: Path) -> None:
+    written = write_template(template, tmp_path / "new")
+    definition = read_workflow(tmp_path / "new" / f"{template}.yaml")
+    assert definition.name == template
+    rows = [row for path in written if path.suffix == ".csv" for row in read_rows(path, definition.params)]
+    assert not [row.problems for row in rows if row.problems]
+
+
+def test_every_folder_of_templates_is_offered() -> None:
+    assert {path.name for path in _FOLDER.iterdir() if path.is_dir() and path.name != "__pycache__"} == set(TEMPLATES)
+
+
+def test_a_file_that_is_there_stays_and_nothing_is_written(tmp_path: Path) -> None:
+    (tmp_path / "prices.py").write_text("mine")
+    with pytest.raises(Refused, match=r"prices\.py is there already, and nothing was written"):
+        write_template("calls", tmp_path)
+    assert [path.read_text() for path in tmp_path.iterdir()] == ["mine"]
+
+
+def test_the_command_lists_the_templates_and_names_the_nearest_one() -> None:
+    assert all(name in CliRunner().invoke(app, ["init"]).stdout for name in TEMPLATES)
+    assert [one["template"] for one in json.loads(CliRunner().invoke(app, ["init", "--json"]).stdout)] == [*TEMPLATES]
+    assert "did you mean 'sweep'" in str(CliRunner().invoke(app, ["init", "sweeep"]).exception)

@@ -1,0 +1,67 @@
+"""Runs as graphs of text."""
+
+from __future__ import annotations
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from warrener_services.cli.formatting.graph import FIRST, TASK, TOO_WIDE, draw
+
+
+def picture(tasks: str, *edges: str) -> str:
+    return "\n".join(f"{row.columns}{' '.join(row.tasks)}".rstrip() for row in draw(list(tasks), map(tuple, edges)))  # type: ignore[arg-type]
+
+
+def test_lines_lead_from_each_task_to_those_that_need_it() -> None:
+    assert (
+        picture("abcd", "ab", "ac", "bd", "cd")
+        == """\
+○ a
+├─╮
+● │ b
+│ ● c
+├─╯
+● d"""
+    )
+
+
+def test_alike_tasks_share_a_line() -> None:
+    alike = "bcde"
+    assert picture("abcdef", *(f"a{one}" for one in alike), *(f"{one}f" for one in alike)) == "○ a\n● b c d e\n● f"
+
+
+def test_a_column_that_is_crossed_goes_on() -> None:
+    assert (
+        picture("abcxy", "ab", "ac", "ax", "bx", "cy", "by")
+        == """\
+○ a
+├─┬─╮
+● │ │ b
+├─│─┤
+│ │ ● x
+│ ● c
+├─╯
+● y"""
+    )
+
+
+def test_a_task_without_needs_follows_nothing() -> None:
+    assert picture("abc", "ab") == "○ a\n● b\n○ c"
+
+
+def test_a_drawing_ends_where_it_would_be_too_wide() -> None:
+    chains = [(f"{kind}{n}", f"{after}{n}") for n in range(20_000) for kind, after in ("bc", "cd")]
+    edges = [("a", f"b{n}") for n in range(20_000)] + chains
+    tasks = ["a", *(name for edge in chains for name in edge)]
+    rows = list(draw(list(dict.fromkeys(tasks)), edges))
+    assert [row.tasks for row in rows] == [("a",), ()]
+    assert rows[-1] is TOO_WIDE
+
+
+@given(st.sets(st.tuples(st.integers(0, 11), st.integers(0, 11)).filter(lambda edge: edge[0] < edge[1]), max_size=40))
+def test_every_task_stands_once_below_what_it_needs(edges: set[tuple[int, int]]) -> None:
+    rows = list(draw([str(n) for n in range(12)], [(str(one), str(other)) for one, other in sorted(edges)]))
+    places = {name: n for n, row in enumerate(rows) for name in row.tasks}
+    assert len(places) == sum(len(row.tasks) for row in rows) == 12
+    assert all(places[str(one)] < places[str(other)] for one, other in edges)
+    assert all(row.columns.count(TASK) + row.columns.count(FIRST) == (1 if row.tasks else 0) for row in rows)

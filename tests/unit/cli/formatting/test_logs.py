@@ -1,0 +1,37 @@
+"""What a task printed, on the screen: a piece that never comes is not waited for without end."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from warrener.api.tasks import LogPage, LogPieceView
+from warrener_services.cli.formatting import logs as printed
+
+
+class Lacking:
+    """A gateway whose task goes on for many questions, and whose first piece of stderr was lost."""
+
+    questions = 100
+
+    def log_page(self, _run: str, _task: str, *, stream: Any, attempt: int | None, start: int) -> LogPage:
+        self.questions -= 1
+        piece = LogPieceView(start=0, at=9 if stream == "stdout" else 0, text=f"{stream}\n")
+        pieces = [piece] if stream == "stdout" and start == 0 else []
+        return LogPage(attempt=attempt or 1, stream=stream, pieces=pieces, next=7, open=self.questions > 0)
+
+
+def test_what_stands_behind_a_lost_piece_is_shown_while_the_task_goes_on(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    client: Any = Lacking()
+    shown_at: list[int] = []
+
+    def note(_seconds: float) -> None:
+        if not shown_at and capsys.readouterr().out == "stdout\n":
+            shown_at.append(client.questions)
+
+    monkeypatch.setattr(printed.time, "sleep", note)
+    printed.show_logs(client, "r", "t", streams=["stdout", "stderr"], attempt=None, follow=True, as_json=False)
+    assert shown_at

@@ -1,0 +1,47 @@
+"""`--kinds`, as people write it."""
+
+from __future__ import annotations
+
+import pytest
+
+from warrener.config.settings import Settings
+from warrener.core.errors import InvalidSettings
+from warrener.scheduling.fleet.slot_shifting import SlotBounds
+from warrener.worker.multi_kind import SETTLE
+from warrener_services.cli.launch.multi_kind_worker import make_worker, read_kinds
+
+
+def test_kinds_have_bounds_if_wanted() -> None:
+    assert read_kinds("env, stage:2,job:0-8", []) == {
+        "env": SlotBounds(),
+        "stage": SlotBounds(2),
+        "job": SlotBounds(0, 8),
+    }
+
+
+def test_apps_are_served_whether_they_are_named_or_not() -> None:
+    assert read_kinds("job,images:2-4", ["images", "text"]) == {
+        "job": SlotBounds(), "call.images": SlotBounds(2, 4), "call.text": SlotBounds(),
+    }  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("text", "says"),
+    [
+        ("jobs", "there is no kind 'jobs', only env"),
+        ("job:", "'job:' is no kind; write a kind, with its least and most slots if wanted"),
+        ("job:4-x", "'job:4-x' is no kind"),
+        ("job,env,job", "job is there twice"),
+        (" , ", "name a kind at least"),
+    ],
+)
+def test_what_is_wrong_is_named(text: str, says: str) -> None:
+    with pytest.raises(InvalidSettings) as caught:
+        read_kinds(text, [])
+    assert says in str(caught.value)
+
+
+def test_fewer_slots_than_kinds_are_refused_if_a_person_said_so() -> None:
+    with pytest.raises(InvalidSettings, match=r"WARRENER_SLOTS: the lanes have at least 3 slots together, of 2;"):
+        make_worker("env,stage,job", [], SETTLE, Settings(slots=2))
+    make_worker("env,stage,job", [], SETTLE, Settings.model_construct(slots=2, _fields_set=set()))

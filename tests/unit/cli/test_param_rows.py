@@ -1,0 +1,98 @@
+"""Rows of parameters, read one by one, each by the types of the workflow."""
+
+from __future__ import annotations
+
+from itertools import islice
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from warrener.core.errors import InvalidWorkflow, Refused
+from warrener.workflow.planning.definition import Definition
+from warrener_services.cli.sweep import MAX_LINE, ParamRow, read_rows
+
+PARAMS = Definition.parse(
+    {
+        "workflow": "plots",
+        "params": {
+            "day": {"type": "string"}, "n": 1, "rate": 0.5, "deep": False, "sizes": [1], "any": None,
+            "table": {"type": "url", "required": False},
+        },
+        "tasks": {"plot": {"job": {"argv": ["plot"]}}},
+    }
+).params  # fmt: skip
+
+
+def rows(file: Path, text: str | bytes) -> list[ParamRow]:
+    file.write_bytes(text if isinstance(text, bytes) else text.encode())
+    return list(read_rows(file, PARAMS))
+
+
+def test_cells_are_read_by_the_type_of_their_parameter(tmp_path: Path) -> None:
+    table = (
+        '\ufeffday, n ,rate,deep,sizes,any,table\r\n007,7,2,true,"[1, 2]",x,http://h\n\n"a\nb",,,,,,\n'
+        "c, 8 ,1e3,no,3,4,\n"
+    )
+    assert rows(tmp_path / "rows.csv", table) == [
+        ParamRow(2, {"day": "007", "n": 7, "rate": 2, "deep": True, "sizes": [1, 2], "any": "x", "table": "http://h"}),
+        ParamRow(4, {"day": "a\nb"}),
+        ParamRow(6, {"day": "c", "n": 8, "rate": 1000.0, "deep": "no", "sizes": 3, "any": 4}),
+    ]
+
+
+def test_files_with_byte_order_marks_may_be_joined(tmp_path: Path) -> None:
+    found = rows(tmp_path / "rows.jsonl", '\ufeff{"n": 1}\n\ufeff\n\ufeff{"n": 2}\n')
+    assert found == [ParamRow(1, {"n": 1}), ParamRow(3, {"n": 2})]
+
+
+def test_lines_of_json_have_their_types(tmp_path: Path) -> None:
+    found = rows(tmp_path / "rows.jsonl", '{"n": 7}\n\n[1]\n{"n": \n{"day": "x"}')
+    assert [(row.line, row.params, len(row.problems)) for row in found] == [
+        (1, {"n": 7}, 0), (3, {}, 1), (4, {}, 1), (5, {"day": "x"}, 0),
+    ]  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("text", "says"),
+    [
+        ("dya,n\nx,1\n", "rows.csv:1: the first line names .* has no 'dya'; did you mean 'day'"),
+        ("day,day\nx,1\n", "rows.csv:1: day is there twice"),
+        ('day,n\nx,1\n"y,2\nz,3\n', "rows.csv:3: this row is no CSV"),
+        ("day\n" + "x" * (MAX_LINE + 1), "rows.csv:2: the line is longer"),
+    ],
+)  # fmt: skip
+def test_a_table_that_cannot_be_read_is_told_with_the_line(tmp_path: Path, text: str, says: str) -> None:
+    with pytest.raises(InvalidWorkflow, match=says):
+        rows(tmp_path / "rows.csv", text)
+
+
+def test_a_row_of_another_length_is_told(tmp_path: Path) -> None:
+    (row,) = rows(tmp_path / "rows.csv", "day,n\nx\n")
+    assert row.problems == ["it has 1 cells, and the first line has 2"]
+
+
+def test_a_file_of_another_sort_is_refused(tmp_path: Path) -> None:
+    for name, content, says in (
+        ("rows.xlsx", b"", "name it .csv"), ("rows.csv", b"day\n\xff\xfe\n", "no text in UTF-8"),
+    ):  # fmt: skip
+        with pytest.raises(Refused, match=says):
+            rows(tmp_path / name, content)
+    with pytest.raises(Refused, match="cannot be read: No such file"):
+        list(read_rows(tmp_path / "none.csv", PARAMS))
+
+
+def test_a_file_without_end_is_read_row_by_row(tmp_path: Path) -> None:
+    endless = tmp_path / "endless.jsonl"
+    endless.write_text('{"n": 1}\n' * 200_000)
+    assert len(list(islice(read_rows(endless, PARAMS), 3))) == 3
+
+
+@given(st.text(alphabet='ab1,"\n\r [{:}]*&!', max_size=60))
+def test_every_text_is_rows_or_a_sentence(tmp_path_factory: pytest.TempPathFactory, text: str) -> None:
+    for name in ("rows.csv", "rows.jsonl"):
+        try:
+            rows(tmp_path_factory.getbasetemp() / name, f"day,any\n{text}" if name == "rows.csv" else text)
+        except InvalidWorkflow as error:
+            assert error.problems  # noqa: PT017 - most texts are right

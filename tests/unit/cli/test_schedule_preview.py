@@ -1,0 +1,66 @@
+"""`warrener schedules preview`, with the schedules of other projects."""
+
+from __future__ import annotations
+
+import json
+import re
+from datetime import datetime
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+
+import pytest
+from typer.testing import CliRunner
+
+from warrener.core.errors import Refused
+from warrener.scheduling.retries import read_duration
+from warrener.workflow.loader import read_yaml
+from warrener_services.cli.__main__ import app
+
+CASES = read_yaml(Path(__file__).with_name("schedules_of_others.yaml").read_text(), "cases")[0]
+
+
+def preview(*words: str) -> Any:
+    return CliRunner().invoke(app, ["schedules", "preview", *words], catch_exceptions=False)
+
+
+@pytest.mark.parametrize("case", CASES, ids=lambda case: f"{case.get('cron')} {case.get('zone', '')}")
+def test_a_schedule_of_others_fires_as_they_meant_it(case: dict[str, Any]) -> None:
+    lines = [case["cron"]] if isinstance(case.get("cron"), str) else case.get("cron", [])
+    words = [f"--cron={line}" for line in lines] or [f"--every={case['every']}"]
+    words += [f"--{name}={case[name]}" for name in ("zone", "days", "from", "to", "anchor") if name in case]
+    if "refused" in case:
+        with pytest.raises(Refused, match=re.escape(case["refused"])):
+            preview(*words)
+        return
+    result = preview(*words, "--json")
+    fires = [one.removesuffix(":00Z") + "Z" for one in json.loads(result.stdout)["fires"]]
+    found = {"fires": fires, "count": len(fires), "first": fires[0], "last": fires[-1]}
+    assert found | case == case | found
+    assert ("warning" in result.stderr) == case.get("warned", False)
+    if "every" in case:
+        assert {b - a for a, b in pairwise(map(datetime.fromisoformat, fires))} == {read_duration(case["every"])}
+
+
+def test_a_file_is_previewed_in_its_zone_and_a_last_date_is_included(tmp_path: Path) -> None:
+    file = tmp_path / "w.yaml"
+    file.write_text("{workflow: w, schedule: {cron: 30 2 * * *, zone: Europe/Berlin}, tasks: {a: {job: {argv: [a]}}}}")
+    assert preview(str(file), "--from=2026-03-28", "--to=2026-03-29").stdout.splitlines() == [
+        "2026-03-28T01:30:00Z  Sat 2026-03-28 02:30 CET",
+        "2026-03-29T01:00:00Z  Sun 2026-03-29 03:00 CEST",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("words", "says"),
+    [
+        ([], "either the FILE"),
+        (["w.yaml", "--zone=UTC"], "either the FILE"),
+        (["--every=1h", "--to=soon"], "is no moment"),
+        (["--every=1h", "--to=2001-01-01"], "lies before"),
+        (["--every=1h", "--zone=Europe/Berln"], "--zone: .* 'Europe/Berlin'"),
+    ],
+)
+def test_wrong_options_are_explained(words: list[str], says: str) -> None:
+    with pytest.raises(Refused, match=says):
+        preview(*words)

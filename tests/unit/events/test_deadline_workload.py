@@ -1,0 +1,74 @@
+"""JPL's day, in simulated time: granules that are due in two hours, before a bulk of twice the capacity.
+
+`TEST_GRANULES=9225` is the whole day. Fewer granules have fewer slots, and then fewer hours.
+"""
+
+from __future__ import annotations
+
+import os
+from itertools import pairwise
+from random import Random
+
+import pytest
+
+from tests.support.cluster_harness import Yard, nap
+from tests.support.events_harness import Mill
+from tests.support.scheduler_harness import at_once
+from warrener.db.base import Transaction
+from warrener.events.datasets import Announcement, announce
+from warrener.events.journal import turn_at
+from warrener.events.processor import Dispatcher
+
+GRANULES = int(os.environ.get("TEST_GRANULES", "100"))
+DUE = round(GRANULES * 3_000 / 9_225)
+SLOTS = max(2, round(23 * GRANULES / 9_225))
+DAY_S = 1.1 * DUE * 600 / SLOTS
+WITHIN_S, STEP_S = 7_200, 20
+
+
+def deploy_forward(yard: Yard) -> None:
+    """Let each announced granule start a run; its partition is its number and its seconds of work."""
+    mill = Mill()
+    mill.store = yard.rig.store
+    on = {"datasets": ["granules/*"], "params": {"seconds": "{{ announcement.segments[1] }}", "n": "{{ partition }}"}}
+    task = {"job": {"argv": ["sleep", "{{ params.seconds }}", "{{ params.n }}"]}, "deadline": "2h"}
+    mill.client.deploy({"workflow": "forward", "params": {"seconds": "", "n": ""}, "on": on, "tasks": {"due": task}})
+
+
+def pass_day(yard: Yard, created_s: dict[str, float]) -> None:
+    rig, coming = yard.rig, sorted(created_s, key=created_s.__getitem__)
+    dispatcher = Dispatcher(rig.store, lambda: rig.now, rig.terms.shards, rig.terms.rng)
+
+    def announce_next(tx: Transaction) -> None:
+        with turn_at(tx, rig.now) as journal:
+            announce(journal, "default", [Announcement(f"granules/{coming.pop(0)}", "satellite")])
+
+    while coming:
+        yard.work(created_s[coming[0]] - yard.now_s)
+        rig.do(announce_next)
+        at_once(dispatcher.step())
+    yard.work(WITHIN_S, until=lambda: sum(one.order.task_name == "due" for one in yard.starts) == DUE)
+
+
+@pytest.mark.timeout(60 + GRANULES // 5)
+@pytest.mark.slow
+def test_no_due_granule_is_late_while_the_bulk_moves() -> None:
+    rng, yard = Random(1), Yard(step_s=STEP_S)
+    yard.hire("cluster", SLOTS)
+    deploy_forward(yard)
+    for first in range(DUE, GRANULES, 100):
+        tasks = {f"old{n}": nap(rng.randint(300, 900)) for n in range(first, min(first + 100, GRANULES))}
+        yard.submit(tasks, task_class="batch")
+    created_s = {f"{n}/{rng.randint(300, 900)}": rng.uniform(0, DAY_S) for n in range(DUE)}
+
+    pass_day(yard, created_s)
+
+    due = [one for one in yard.starts if one.order.task_name == "due"]
+    assert sorted(one.order.body["argv"][2] for one in due) == sorted(created_s)
+    slowest_s = max(one.ends_s - created_s[one.order.body["argv"][2]] for one in due)
+    bulk_s = [one.at_s for one in yard.starts if one.order.task_name != "due" and one.at_s < DAY_S]
+    rest_s = max(after - before for before, after in pairwise([*bulk_s, DAY_S]))
+    print(f"{DUE} due, the slowest in {slowest_s:.0f} s; {len(bulk_s)} of the bulk, {rest_s:.0f} s apart at most")  # noqa: T201 - for the log of the trial
+    assert slowest_s <= WITHIN_S
+    assert rest_s <= 21 * 900 / SLOTS, "the floor gives the bulk one of 20 starts"
+    assert len(bulk_s) > SLOTS + DUE // 25

@@ -1,0 +1,58 @@
+"""A user's file or stream is never read beyond a limit."""
+
+from __future__ import annotations
+
+import io
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from warrener.core.errors import InvalidWorkflow, Refused
+from warrener.fs.safe_io import MAX_INPUT_BYTES, read_text
+from warrener.workflow.loader import read_workflow
+from warrener_services.cli.commands import events
+from warrener_services.cli.commands.archive import import_
+from warrener_services.cli.parsing import read_definition, read_mapping
+
+
+class Endless(io.RawIOBase):
+    """A stream without an end and without a line feed, which fails the test if far too much is read."""
+
+    size_bytes = 0
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        self.size_bytes += len(buffer)
+        assert self.size_bytes < 4 * MAX_INPUT_BYTES
+        buffer[:] = b"y" * len(buffer)
+        return len(buffer)
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda: read_definition("-"),
+        lambda: read_mapping("-"),
+        lambda: import_(Path("-")),
+        lambda: [*events._stdin_lines()],
+        lambda: read_workflow(Path("/dev/zero")),
+        lambda: read_mapping("/dev/zero"),
+    ],
+)
+def test_endless_input_is_refused(monkeypatch: pytest.MonkeyPatch, read: Callable[[], object]) -> None:
+    monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BufferedReader(Endless(), 1 << 20)))
+    with pytest.raises((InvalidWorkflow, Refused), match="longer than the limit"):
+        read()
+
+
+def test_the_limit_is_exact_and_line_endings_are_normalised() -> None:
+    assert read_text(io.BytesIO(b"a\r\nb"), 4) == "a\nb"
+    stream = io.BytesIO(b"abcdefgh")
+    with pytest.raises(OSError, match="limit of 4 bytes"):
+        read_text(stream, 4)
+    assert stream.tell() == 5

@@ -1,0 +1,53 @@
+"""What a function forks, and leaves behind, keeps no lock of the program that made it."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager
+from multiprocessing import get_context
+from multiprocessing.synchronize import Event
+from pathlib import Path
+
+import pytest
+
+from warrener.environments.lifecycle import locked_now
+from warrener.worker.host.site_cleaner import _turn
+from warrener_services.cli.launch.up import _alone
+
+Held = Callable[[Path], AbstractContextManager[bool]]
+
+
+def _stay(begun: Event) -> None:
+    begun.set()
+    time.sleep(60)
+
+
+@pytest.fixture
+def left() -> Iterator[Callable[[], None]]:
+    """Lend what forks a process that outlives whatever is held, and returns once that runs."""
+    fork = get_context("fork")
+    begun = fork.Event()
+    child = fork.Process(target=_stay, args=(begun,))
+
+    def leave() -> None:
+        child.start()
+        assert begun.wait(10)
+
+    yield leave
+    assert child.is_alive()
+    child.kill()
+    child.join()
+
+
+@pytest.mark.parametrize(
+    "hold",
+    [_alone, lambda folder: locked_now(folder / "env"), lambda folder: _turn(folder, 0.0)],
+    ids=["up", "environment", "cleaning"],
+)
+def test_what_is_left_behind_keeps_no_lock(hold: Held, left: Callable[[], None], tmp_path: Path) -> None:
+    with hold(tmp_path) as held:
+        assert held
+        left()
+    with hold(tmp_path) as held:
+        assert held

@@ -1,0 +1,38 @@
+"""Folders may have any name that the system takes."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+
+from warrener.config.settings import Settings
+from warrener.core.errors import GossipUnavailable
+from warrener.db.store import open_store
+from warrener.membership.factory import open_gossip
+
+NAMES = [
+    b"st?run=1", b"st?run=2", b"a#b", b"50%41", b"%2F", b"me@home:80", b" two  words ", b"'\"$HOME`;&", b"new\nline",
+    b"\xff",
+]  # fmt: skip
+
+
+async def test_each_folder_has_a_database_of_its_own(tmp_path: Path) -> None:
+    for number, name in enumerate(NAMES, start=1):
+        state = tmp_path / os.fsdecode(name)
+        store = open_store(Settings(state=state).store_url)
+        assert (await store.migrate(shards=number)).shards == number
+        await store.close()
+        assert (state / "warrener.db").is_file()
+    assert {os.fsencode(path.name) for path in tmp_path.iterdir()} == set(NAMES)
+
+
+@pytest.mark.parametrize("name", NAMES)
+async def test_an_agent_is_found_in_its_folder(tmp_path: Path, name: bytes) -> None:
+    folder = tmp_path / os.fsdecode(name)
+    gossip = open_gossip(f"agent://{folder}")
+    with pytest.raises(GossipUnavailable) as raised:
+        await gossip.members()
+    assert str(folder) in str(raised.value)
+    await gossip.close()

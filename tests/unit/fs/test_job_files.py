@@ -1,0 +1,205 @@
+"""The files that jobs name: what may be found in their folders, and what is copied of it."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections import deque
+from collections.abc import Callable
+from hashlib import sha256
+from pathlib import Path
+
+import pytest
+
+from warrener.core.errors import TaskFailed
+from warrener.fs import job_files
+from warrener.targets.base import JobFile
+
+
+def copy(source: Path, names: list[str], into: Path) -> None:
+    deque(job_files.copied(source, job_files.found(source, names).values(), into), maxlen=0)
+
+
+def socket_at(path: Path) -> None:
+    with socket.socket(socket.AF_UNIX) as one:
+        one.bind(str(path))
+
+
+def test_a_copy_has_the_same_names_bytes_modes_and_links(tmp_path: Path) -> None:
+    there = tmp_path / "there"
+    (there / "data/empty").mkdir(parents=True)
+    (there / "data/empty").chmod(0o750)
+    (there / "data/two\nlines").write_text("x")
+    (there / "data/run").write_text("#!/bin/sh")
+    (there / "data/run").chmod(0o555)
+    (there / "data/latest").symlink_to("./run")
+    copy(there, ["data"], tmp_path / "copy")
+    found = job_files.found(tmp_path / "copy", ["data"])
+    assert found == job_files.found(there, ["data"])
+    assert (found["data/run"].mode, found["data/empty"].mode, found["data/latest"].link) == (0o755, 0o750, "./run")
+
+
+def test_a_changed_copy_leaves_the_first_one_as_it_is(tmp_path: Path) -> None:
+    (tmp_path / "words").write_text("one")
+    copy(tmp_path, ["words"], tmp_path / "copy")
+    with (tmp_path / "copy/words").open("r+") as file:
+        file.write("two")
+    assert (tmp_path / "words").read_text() == "one"
+
+
+def test_holes_stay_holes(tmp_path: Path) -> None:
+    with (tmp_path / "image").open("wb") as file:
+        file.seek(2**30)
+        file.write(b"end")
+        file.truncate(2**31)
+    copy(tmp_path, ["image"], tmp_path / "copy")
+    copied = tmp_path / "copy/image"
+    assert copied.stat().st_size == 2**31
+    assert copied.stat().st_blocks * 512 < 2**20
+    with copied.open("rb") as file:
+        file.seek(2**30)
+        assert file.read(4) == b"end\0"
+
+
+def test_where_files_cannot_share_their_bytes_they_are_copied(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuses(*_: object) -> int:
+        raise OSError(18, "Invalid cross-device link")
+
+    monkeypatch.setattr(os, "copy_file_range", refuses)
+    data = os.urandom(3_000_000)
+    (tmp_path / "data").write_bytes(data)
+    copy(tmp_path, ["data"], tmp_path / "copy")
+    assert (tmp_path / "copy/data").read_bytes() == data
+
+
+def test_a_file_that_changes_while_it_is_copied_is_refused(tmp_path: Path) -> None:
+    (tmp_path / "log").write_text("one")
+    copying = job_files.copied(tmp_path, job_files.found(tmp_path, ["log"]).values(), tmp_path / "copy")
+    next(copying)
+    (tmp_path / "log").write_text("one, two")
+    with pytest.raises(TaskFailed, match="log has changed while it was copied; let the job need the task"):
+        deque(copying, maxlen=0)
+
+
+@pytest.mark.parametrize(("leave", "says"), [
+    (os.mkfifo, "done/x is a pipe, a socket or a device"),
+    (socket_at, "done/x is a pipe, a socket or a device"),
+    (lambda path: path.symlink_to("/etc/passwd"), "done/x is a link to /etc/passwd, which is not among the files"),
+    (lambda path: path.symlink_to("../secret"), "done/x is a link to ../secret, which is not among"),
+    (lambda path: path.symlink_to("../done/fine"), "done/x is a link to ../done/fine"),
+    (lambda path: path.symlink_to("gone"), "done/x is a link to gone, which"),
+    (lambda path: Path(os.fsdecode(bytes(path) + b"\xff")).touch(), "is no text in UTF-8"),
+    (lambda path: [(path / str(n)).mkdir(parents=True) for n in range(20)], "done has more than 20 files; pack them"),
+])  # fmt: skip
+def test_what_other_places_could_not_have_is_refused_by_its_name(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, leave: Callable[[Path], None], says: str
+) -> None:
+    monkeypatch.setattr(job_files, "MOST_FILES", 20)
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "done").mkdir()
+    (tmp_path / "done/fine").touch()
+    (tmp_path / "secret").touch()
+    leave(Path("done/x"))
+    with pytest.raises(TaskFailed) as refused:
+        job_files.found(tmp_path, ["done"])
+    assert says in str(refused.value)
+
+
+def test_folders_within_folders_without_end_are_refused(tmp_path: Path) -> None:
+    (tmp_path / "/".join(["done"] * 110)).mkdir(parents=True)
+    with pytest.raises(TaskFailed, match="folders within folders"):
+        job_files.found(tmp_path, ["done"])
+
+
+def test_no_name_leads_through_a_link(tmp_path: Path) -> None:
+    (tmp_path / "run").mkdir()
+    (tmp_path / "secret").mkdir()
+    (tmp_path / "secret/key").touch()
+    (tmp_path / "run/way").symlink_to("../secret")
+    assert job_files.matching(tmp_path / "run", "way/key") == job_files.matching(tmp_path / "run", "way/*") == []
+    with pytest.raises(OSError, match="no path below"):
+        job_files.matching(tmp_path / "run", "../secret/key")
+
+
+@pytest.mark.parametrize(("name", "names"), [
+    ("plots/*.png", ["plots/a.png", "plots/b.png"]),
+    ("*/a.png", ["plots/a.png"]),
+    ("*", ["plots", "what?", "words"]),
+    ("w*t?", ["what?"]),
+    ("./plots//a.png", ["plots/a.png"]),
+    ("plots/*.jpg", []),
+    ("words/*", []),
+    ("*a*a*a*a*a*a*a*a*a*a*a*a*b", []),
+])  # fmt: skip
+def test_a_star_stands_for_any_letters_but_a_slash(tmp_path: Path, name: str, names: list[str]) -> None:
+    (tmp_path / "plots").mkdir()
+    for one in ("plots/a.png", "plots/b.png", "plots/.c.png", "words", "what?", ".hidden", "a" * 200):
+        (tmp_path / one).touch()
+    found = [one for one in job_files.matching(tmp_path, name) if one != "a" * 200]
+    assert found == names
+    within = [JobFile(f"{one}/within", "file") for one in names]
+    assert job_files.belonging(within, [name]) == within
+
+
+def test_a_file_belongs_to_its_name_and_to_its_folders() -> None:
+    files = [JobFile(name, "file") for name in ("done/deep/x", "done", "done2/x")]
+    assert job_files.belonging(files, ["done"]) == files[:2]
+    assert job_files.belonging(files, ["done/deep"]) == files[:1]
+
+
+def test_a_file_is_taken_from_elsewhere_only_if_it_is_the_same(tmp_path: Path) -> None:
+    (tmp_path / "here").mkdir()
+    (tmp_path / "here/x").write_text("right")
+    right = job_files.described(tmp_path / "here", JobFile("x", "file", 0o640))
+    for text, is_same in (("wrong", False), ("right", True), ("longer than that", False)):
+        (tmp_path / "here/x").write_text(text)
+        assert job_files.brought(tmp_path / "here", "x", tmp_path / "there", right) is is_same
+
+
+def test_a_file_is_read_again_only_after_a_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    read, digest, known = [], job_files._digest, dict[job_files.Stamp, str]()
+    monkeypatch.setattr(job_files, "_digest", lambda file: read.append(file) or digest(file))
+    monkeypatch.setattr(job_files, "_SETTLED_S", -1)  # as if it had been written long ago
+    for text in ("one", "one", "two"):
+        if not (tmp_path / "x").exists() or (tmp_path / "x").read_text() != text:
+            (tmp_path / "x").write_text(text)
+        found = job_files.described(tmp_path, JobFile("x", "file"), known)
+        assert found.sha256 == sha256(text.encode()).hexdigest()
+    assert len(read) == 2
+
+
+@pytest.mark.usefixtures("wrong_clock")
+def test_the_digest_of_a_file_that_was_just_written_is_not_kept(tmp_path: Path) -> None:
+    (tmp_path / "x").touch()
+    known: dict[job_files.Stamp, str] = {}
+    job_files.described(tmp_path, JobFile("x", "file"), known)
+    assert known == {}
+
+
+def test_a_file_does_not_settle_while_it_is_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def slowly(_: object) -> str:
+        monkeypatch.setattr(job_files, "_SETTLED_S", -1)  # as if the reading took long
+        return "0" * 64
+
+    (tmp_path / "x").touch()
+    monkeypatch.setattr(job_files, "_digest", slowly)
+    known: dict[job_files.Stamp, str] = {}
+    job_files.described(tmp_path, JobFile("x", "file"), known)
+    assert known == {}
+
+
+def test_a_star_is_compared_with_a_bounded_number_of_names(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(job_files, "_MOST_NAMES", 3)
+    for name in "abcd":
+        (tmp_path / name).touch()
+    assert job_files.matching(tmp_path, "a") == ["a"]
+    with pytest.raises(TaskFailed, match="more than 3 names"):
+        job_files.matching(tmp_path, "a*")
+
+
+def test_a_folder_that_is_named_often_is_read_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "data").mkdir()
+    read, all_of = [], job_files._all_of
+    monkeypatch.setattr(job_files, "_all_of", lambda folder, name: read.append(name) or all_of(folder, name))
+    job_files.found(tmp_path, ["data"] * 1_000)
+    assert read == ["data"]

@@ -1,0 +1,124 @@
+"""Removing folders that jobs filled: nothing outside is touched, and everything inside goes."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from warrener.fs.removal import Measured, empty_aside, measure, set_aside
+from warrener.maintenance.site_cleanup import Stopped
+
+
+def nothing() -> None:
+    """Let the work go on."""
+
+
+def remove(folder: Path, name: str) -> int:
+    assert set_aside(folder, name)
+    assert not (folder / name).exists()
+    return empty_aside(folder, nothing)
+
+
+def test_links_go_and_what_they_lead_to_stays(tmp_path: Path) -> None:
+    runs, precious = tmp_path / "runs", tmp_path / "precious"
+    (runs / "one" / "deeper").mkdir(parents=True)
+    precious.mkdir()
+    (precious / "thesis").write_text("years")
+    for place in (runs / "one", runs / "one" / "deeper"):
+        (place / "folder").symlink_to(precious)
+        (place / "file").symlink_to(precious / "thesis")
+        (place / "up").symlink_to("..")
+        os.mkfifo(place / "fifo")
+        (place / b"\xff\n".decode(errors="surrogateescape")).touch()
+    (runs / "two").symlink_to(precious)
+    assert remove(runs, "one") == 0
+    assert remove(runs, "two") == 0
+    assert list(runs.iterdir()) == []
+    assert (precious / "thesis").read_text() == "years"
+
+
+def test_folders_within_folders_without_end_go(tmp_path: Path) -> None:
+    inside = os.open(tmp_path, os.O_RDONLY)
+    for _ in range(150):  # deeper than what is measured, and longer than a path may be
+        os.mkdir("a" * 200, dir_fd=inside)
+        above, inside = inside, os.open("a" * 200, os.O_RDONLY, dir_fd=inside)
+        os.close(above)
+    os.close(inside)
+    measure(tmp_path, "a" * 200, taken := Measured(), nothing)
+    assert taken.files >= 100
+    assert remove(tmp_path, "a" * 200) == 0
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_what_was_interrupted_is_finished_later(tmp_path: Path) -> None:
+    (tmp_path / "run").mkdir()
+    for number in range(100):
+        (tmp_path / "run" / str(number)).touch()
+    left = iter(range(50))
+
+    def step() -> None:
+        if next(left, None) is None:
+            raise Stopped
+
+    set_aside(tmp_path, "run")
+    with pytest.raises(Stopped):
+        empty_aside(tmp_path, step)
+    assert len(list(tmp_path.glob(".gone-*/*"))) == 50
+    assert empty_aside(tmp_path, nothing) == 0
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_folders_without_rights_go_too(tmp_path: Path) -> None:
+    own = tmp_path / "own"
+    own.mkdir()
+    program = """
+import ctypes, os, sys
+from pathlib import Path
+from warrener.fs.removal import empty_aside, set_aside
+top = Path(sys.argv[1])
+if os.getuid() == 0:  # whom no rights stop
+    os.chown(top, 65534, 65534)
+    os.chdir(top)
+    os.setgroups([]), os.setgid(65534), os.setuid(65534)
+    ctypes.CDLL(None).prctl(4, 1)  # PR_SET_DUMPABLE: its own /proc is its own again
+    top = Path(".")
+(top / "run/a/b").mkdir(parents=True)
+(top / "run/a/b/file").touch()
+for name in ("run/a/b", "run/a", "run"):
+    (top / name).chmod(0)
+set_aside(top, "run")
+print(empty_aside(top, lambda: None), list(top.iterdir()))
+"""
+    done = subprocess.run([sys.executable, "-c", program, own], capture_output=True, text=True, check=False)
+    assert done.stdout == "0 []\n", done.stderr
+
+
+def test_a_mount_stays_with_what_is_in_it(tmp_path: Path) -> None:
+    """Also one of the same disk, which has the same device number."""
+    (tmp_path / "precious").mkdir()
+    (tmp_path / "precious" / "thesis").write_text("years")
+    (tmp_path / "runs" / "one" / "deep" / "mount").mkdir(parents=True)
+    (tmp_path / "runs" / "one" / "file").touch()
+    program = """
+import subprocess, sys
+from pathlib import Path
+from warrener.fs.removal import empty_aside, set_aside
+top = Path(sys.argv[1])
+subprocess.run(["mount", "--bind", top / "precious", top / "runs/one/deep/mount"], check=True)
+set_aside(top / "runs", "one")
+print(empty_aside(top / "runs", lambda: None))
+"""
+    argv = ["unshare", "--mount", "--map-root-user", sys.executable, "-c", program, str(tmp_path)]
+    try:
+        done = subprocess.run(argv, capture_output=True, text=True, check=False)
+    except FileNotFoundError:
+        pytest.skip("there is no unshare")
+    if "unshare:" in done.stderr or "mount:" in done.stderr:
+        pytest.skip(f"nothing can be mounted here: {done.stderr}")
+    assert done.stdout == "1\n", done.stderr
+    assert (tmp_path / "precious" / "thesis").read_text() == "years"
+    assert not list((tmp_path / "runs").glob("*/file"))

@@ -1,0 +1,57 @@
+"""A gateway on a host whose clock is wrong: what it accepts has the moments of the database's clock."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
+from random import Random
+
+import pytest
+
+from tests.support.scheduler_harness import memory_store
+from tests.support.waiting import until
+from warrener.broker.memory import MemoryBroker
+from warrener.core.clock import SharedClock
+from warrener.core.ids import RunId
+from warrener.db.store import SqlStore
+from warrener_services.gateway.context import Gateway
+from warrener_services.gateway.middleware.auth import HOLDER
+from warrener_services.gateway.submissions.admission import accept
+
+
+class WrongClock:
+    """A host's clock that is off by as much."""
+
+    def __init__(self, ahead: timedelta) -> None:
+        self._ahead = ahead
+
+    def now(self) -> datetime:
+        return datetime.now(UTC) + self._ahead
+
+    def boot_s(self) -> float:
+        return 0.0
+
+
+@pytest.fixture
+def store() -> Iterator[SqlStore]:
+    with memory_store() as store:
+        yield store
+
+
+@pytest.mark.parametrize("ahead", [timedelta(days=-800), timedelta(hours=-1), timedelta(days=1)], ids=str)
+async def test_a_run_is_accepted_at_the_time_of_the_database(store: SqlStore, ahead: timedelta) -> None:
+    gateway = Gateway(store, MemoryBroker(), SharedClock(WrongClock(ahead), store.now), Random(1), "gateway-1")
+    beside = [asyncio.create_task(work) for work in (gateway.open(shards=4), gateway.intake.keep_writing())]
+    async with asyncio.timeout(30):
+        await until(lambda: gateway.shards is not None)
+        workflow = {"workflow": "w", "tasks": {"a": {"job": {"argv": ["true"]}}}}
+        submitted = await accept(
+            gateway, HOLDER, json.dumps({"owner": "ada", "workflow": workflow, "runs": [{}]}).encode()
+        )
+    for task in beside:
+        task.cancel()
+    run = RunId(submitted.runs[0].id)
+    row = (await store.read(lambda tx: tx.runs.load([run])))[run]
+    assert abs(row.accepted_at - datetime.now(UTC)) < timedelta(seconds=40)

@@ -1,0 +1,200 @@
+"""Rescue files: which tasks are still done in another version of a workflow."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from warrener.core.errors import InvalidWorkflow
+from warrener.core.json_utils import Json
+from warrener.core.task_states import State
+from warrener.workflow.planning.definition import Definition
+from warrener.workflow.planning.plan import Plan, RunFacts
+from warrener.workflow.planning.revision import with_all_added
+from warrener_services.gateway.rescue_files import digests, done_in, rescued, still_done
+
+TASKS: dict[str, Any] = {
+    "a": {"call": {"function": "demo.f", "args": {"x": "{{ params.x }}"}}},
+    "b": {"call": {"function": "demo.f", "args": {"x": "{{ tasks.a.output }}"}}},
+    "c": {"call": {"function": "demo.f"}},
+    "d": {"needs": ["c"], "call": {"function": "demo.f"}},
+}
+
+
+def plan(tasks: dict[str, Any], x: int = 1) -> Plan:
+    definition = {"workflow": "w", "params": {"x": 1}, "tasks": tasks}
+    return Definition.parse(definition).plan({"x": x}, run=RunFacts("r1", "me"))
+
+
+def rescue() -> dict[str, Json]:
+    known = digests(plan(TASKS))
+    return {"workflow": "w", "tasks": {name: {"digest": digest, "output": name} for name, digest in known.items()}}
+
+
+@pytest.mark.parametrize(
+    ("tasks", "x", "left"),
+    [
+        (TASKS, 1, "abcd"),
+        (dict(reversed(TASKS.items())), 1, "abcd"),
+        (TASKS, 2, "cd"),
+        ({**TASKS, "c": {"call": {"function": "demo.g"}}}, 1, "ab"),
+        ({**TASKS, "d": {**TASKS["d"], "needs": []}}, 1, "abc"),
+        ({"a": TASKS["a"], "b": TASKS["b"]}, 1, "ab"),
+        ({**TASKS, "a": {**TASKS["a"], "priority": 9, "retry": 3}}, 1, "abcd"),
+    ],
+)
+def test_a_task_is_done_as_long_as_it_and_its_needs_say_the_same(tasks: dict[str, Any], x: int, left: str) -> None:
+    assert still_done(plan(tasks, x), rescue()) == {name: name for name in left}
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        {}, {"workflow": "v", "tasks": {}}, {"workflow": "w", "tasks": 3}, {"workflow": 7},
+        {"workflow": "w", "tasks": TASKS}, {"workflow": "w", "tasks": {"a": None}},
+    ],
+)  # fmt: skip
+def test_another_file_is_refused(wrong: dict[str, Json]) -> None:
+    with pytest.raises(InvalidWorkflow, match="rescue: "):
+        still_done(plan(TASKS), wrong)
+
+
+def test_a_long_chain_has_digests() -> None:
+    call = {"call": {"function": "demo.f"}}
+    assert (
+        len(digests(plan({f"t{n}": {**call, "needs": [f"t{n + 1}"] if n < 4_999 else []} for n in range(5_000)})))
+        == 5_000
+    )
+
+
+def test_a_map_behind_another_says_the_same_wherever_it_stands() -> None:
+    call = {"call": {"function": "demo.f"}}
+    maps = {"one": {**call, "for_each": [1]}, "two": {**call, "needs": [{"task": "one", "each": True}]}}
+    assert digests(plan(maps)).items() <= digests(plan({"new": call, **maps})).items()
+
+
+def test_an_output_is_no_longer_than_that_of_a_worker() -> None:
+    known = digests(plan(TASKS))
+    given: dict[str, Json] = {"a": {"digest": known["a"], "output": "x" * 70_000}}
+    with pytest.raises(InvalidWorkflow, match="output: it has 70,002 bytes as JSON, and 65,536 at most"):
+        still_done(plan(TASKS), {"workflow": "w", "tasks": given})
+
+
+def test_an_output_is_as_long_as_a_worker_counts_it() -> None:
+    given: dict[str, Json] = {"a": {"digest": digests(plan(TASKS))["a"], "output": "é" * 30_000}}
+    assert still_done(plan(TASKS), {"workflow": "w", "tasks": given}) == {"a": "é" * 30_000}
+
+
+@pytest.mark.parametrize("output", ["two", None, ["one"], {}])
+def test_a_switch_chooses_anew_if_its_output_is_none_of_its_cases(output: Json) -> None:
+    switch = {"switch": {"on": "params.x", "cases": {"1": "one"}}}
+    its = plan({"s": switch, "b": {**CALL, "needs": [{"task": "s", "case": "one"}]}, "c": CALL})
+
+    def done(case: Json) -> set[str]:
+        tasks = {name: {"digest": digest, "output": case} for name, digest in digests(its).items()}
+        return {*still_done(its, {"workflow": "w", "tasks": tasks})}
+
+    assert (done("one"), done(output)) == ({"s", "b", "c"}, {"c"})
+
+
+CALL = {"call": {"function": "demo.f"}}
+MADE = {
+    "make": CALL,
+    "use": {**CALL, "needs": ["make"]},
+    "drop": {**CALL, "cleanup": {"of": "make"}},
+    "list": {**CALL, "for_each": [1, 2]},
+    "cut": {**CALL, "needs": [{"task": "list", "each": True}]},
+    "other": CALL,
+}
+
+
+@pytest.mark.parametrize(
+    ("ends", "left"),
+    [
+        ({}, {"make", "use", "drop", "list", "cut", "other"}),
+        ({"use": State.FAILED}, {"list", "cut", "other"}),
+        ({"cut": State.FAILED}, {"make", "use", "drop", "other"}),
+    ],
+)
+def test_what_was_cleaned_up_is_not_done(ends: dict[str, State], left: set[str]) -> None:
+    states = {**dict.fromkeys(MADE, State.SUCCEEDED), **ends}
+    began = {name for name, state in states.items() if state is not State.SKIPPED}
+    assert done_in(plan(MADE), states, began) == left
+
+
+def test_a_map_is_done_again_for_those_that_follow_its_items() -> None:
+    known = digests(plan(MADE))
+    kept = {"workflow": "w", "tasks": {name: {"digest": known[name]} for name in MADE if name != "tell"}}
+    mended = {**MADE, "cut": {**MADE["cut"], "call": {"function": "demo.g"}}}
+    assert still_done(plan(mended), kept).keys() == {"make", "use", "drop", "other"}
+    mended = {**MADE, "new": {**CALL, "needs": ["make"]}}
+    assert still_done(plan(mended), kept).keys() == {"list", "cut", "other"}
+
+
+def after(tasks: dict[str, Any], failed: str, mended: Any = None, outputs: Any = None, **top: Any) -> tuple[str, str]:
+    """Return the tasks of the run that follows a failed one, and those of them that are done."""
+
+    def planned(definition: Definition) -> Plan:
+        return definition.plan({}, run=RunFacts("r1", "me"))
+
+    written, outputs = {"workflow": "w", "tasks": tasks, **top}, outputs or {}
+    old = planned(Definition.parse(with_all_added(written, outputs)))
+    known = digests(old)
+    done = done_in(old, dict.fromkeys(known, State.SUCCEEDED) | {failed: State.FAILED}, known)
+    file = {"workflow": "w", "tasks": {name: {"digest": known[name], "output": outputs.get(name)} for name in done}}
+    new = rescued(Definition.parse({**written, "tasks": mended or tasks}), file, planned)
+    return "".join(new.definition.task_names), "".join(new.done)
+
+
+ADDING = {"a": {**CALL, "adds": True}, "b": {**CALL, "needs": [{"task": "a", "with_added": True}]}, "c": CALL}
+ADDED = {"a": {"tasks": {"x": {**CALL, "needs": ["c"]}, "y": ADDING["a"]}}, "y": {"tasks": {"z": CALL}}}
+
+
+def test_the_new_run_has_the_tasks_that_done_ones_added() -> None:
+    assert after(ADDING, "x", outputs=ADDED) == ("abcxyz", "acyz")
+    assert after(ADDING, "y", outputs=ADDED) == ("abcxy", "acx")
+
+
+def test_an_added_map_keeps_the_outputs_of_all_its_items() -> None:
+    outputs = {"a": {"tasks": {"x": {**CALL, "for_each": [1, 2]}}}, "x": ["x" * 40_000] * 2}
+    assert after(ADDING, "b", outputs=outputs) == ("abcx", "acx")
+
+
+def test_a_task_adds_anew_if_it_is_mended_or_its_tasks_fit_no_more() -> None:
+    mended = {**ADDING, "a": {"adds": True, "call": {"function": "demo.g"}}}
+    assert after(ADDING, "x", mended, ADDED) == ("abc", "c")
+    assert after(ADDING, "x", {"a": ADDING["a"], "b": ADDING["b"]}, ADDED) == ("ab", "")
+
+
+def job(needs: str = "", **more: Any) -> dict[str, Any]:
+    return {"needs": [*needs], "job": {"argv": ["true"], **more}}
+
+
+WRITES, FETCHES = job(outputs=["t"]), {"stage": [{"from": "https://example.org/t", "to": "t"}]}
+DELIVERS = {"stage": [{"from": "t", "to": "file:t"}]}
+
+
+@pytest.mark.parametrize(
+    ("tasks", "done"),
+    [
+        ({"a": WRITES, "b": job("a", inputs=["t"]), "z": job("a", inputs=["t"])}, "b"),
+        ({"a": CALL, "b": job("a", outputs=["t"]), "c": {**CALL, "needs": ["b"]}, "z": job("c", inputs=["t"])}, "a"),
+        ({"a": FETCHES, "b": job("a"), "z": job("b")}, ""),
+        ({"a": {"for_each": ["t"], "stage": [{"from": "file:t", "to": "{{ item }}"}]}, "z": job("a")}, ""),
+        ({"a": job(), "z": {**DELIVERS, "needs": ["a"]}}, ""),
+        ({"a": {"env": {}}, "b": job(environment="a"), "z": job("b", environment="a")}, "b"),
+        ({"a": CALL, "b": job("a", outputs=["t"]), "c": {**CALL, "cleanup": {"of": "a"}}, "z": job("b")}, ""),
+        ({"a": {**WRITES, "adds": True}, "b": {**CALL, "needs": ["a"]}, "z": job("a")}, ""),
+        ({"a": WRITES, "z": {**CALL, "needs": ["a"]}}, "a"),
+        ({"a": WRITES, "z": job("a", outputs=["u"])}, "a"),
+        ({"a": job(), "z": job("a")}, "a"),
+        ({"a": job(), "b": CALL, "z": {**CALL, "for_each": {"lines": "t", "made_by": "a"}}}, "b"),
+    ],
+)
+def test_a_task_runs_again_if_the_rest_may_need_its_files(tasks: dict[str, Any], done: str) -> None:
+    assert after(tasks, "z")[1] == done
+
+
+def test_a_closing_task_may_need_the_files_of_any_other() -> None:
+    assert after({"a": WRITES, "b": CALL, "z": DELIVERS}, "z", **{"finally": ["z"]})[1] == "b"

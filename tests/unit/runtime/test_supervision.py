@@ -1,0 +1,36 @@
+"""Parts of a program that outlive their mistakes, and end when they are told to."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from warrener.runtime.supervision import lasting
+
+
+async def test_a_part_that_fails_while_it_is_cancelled_ends_all_the_same() -> None:
+    begun = asyncio.Event()
+
+    async def fails_at_its_end() -> None:
+        first = not begun.is_set()
+        begun.set()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            if first:
+                raise ValueError("it cannot end well")
+
+    async def work() -> None:
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(fails_at_its_end())
+            await asyncio.Event().wait()
+
+    part = asyncio.create_task(lasting("a part", work))
+    await begun.wait()
+    part.cancel()
+    done, _ = await asyncio.wait([part], timeout=5)
+    part.cancel()
+    assert done, "it went on"
+    with pytest.raises(asyncio.CancelledError):
+        await part

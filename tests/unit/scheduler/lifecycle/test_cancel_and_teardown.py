@@ -1,0 +1,115 @@
+"""`finally` and `cleanup` tasks run to their end once. Only an operator's second cancel stops them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.support.run_driver import RunDriver
+from tests.support.scheduler_harness import call
+from warrener.core.run_states import RunState
+from warrener.core.task_states import State
+
+TWO_STEPS = {"tasks": {"drain": call(), "delete": call(needs=["drain"])}}
+FORMS = {
+    "task": (call(), ["down"]),
+    "map": (call(for_each={"over": [0, 1], "max_parallel": 1}), ["down[0]", "down[1]"]),
+    "workflow": ({"workflow": "two-steps"}, ["drain", "delete"]),
+    "map of workflows": ({"workflow": "two-steps", "for_each": [0]}, ["drain", "delete"]),
+}
+each_form = pytest.mark.parametrize("form", FORMS)
+each_role = pytest.mark.parametrize("role", ["finally", "cleanup"])
+
+
+def with_teardown(role: str, form: str) -> dict[str, Any]:
+    """Return a workflow in which the task `down` tears down after the task `up`."""
+    down = FORMS[form][0]
+    if role == "cleanup":
+        return {"tasks": {"up": call(), "down": {**down, "cleanup": {"of": "up"}}}}
+    return {"tasks": {"up": call(), "down": down}, "finally": ["down"]}
+
+
+@each_role
+@each_form
+def test_teardown_survives_a_pause_automatic_cancels_and_one_operator_cancel(role: str, form: str) -> None:
+    driver = RunDriver(**with_teardown(role, form), workflows={"two-steps": TWO_STEPS})
+    driver.succeed("up")
+    driver.command("pause")
+    driver.command("cancel")
+    driver.cancel()
+    driver.command("cancel")
+    assert driver.finish() == FORMS[form][1]
+    assert driver.rig.states(driver.run)["down"] is State.SUCCEEDED
+
+
+@each_form
+def test_second_operator_cancel_stops_teardown(form: str) -> None:
+    driver = RunDriver(**with_teardown("finally", form), workflows={"two-steps": TWO_STEPS})
+    driver.succeed("up")
+    driver.cancel()
+    driver.rig.crash()
+    driver.cancel()
+    assert (driver.finish(), driver.state) == ([], RunState.CANCELLED)
+
+
+@each_role
+@pytest.mark.parametrize("form", ["map", "workflow"])
+def test_rerun_with_cancel_waits_for_running_teardown_even_in_a_pause(role: str, form: str) -> None:
+    driver = RunDriver(**with_teardown(role, form), workflows={"two-steps": TWO_STEPS})
+    driver.succeed("up")
+    driver.command("pause")
+    driver.command("rerun", tasks=["up"], cancel=True)
+    driver.command("resume")
+    steps = FORMS[form][1]
+    assert (driver.finish(), driver.state) == ([*steps, "up", *steps], RunState.SUCCEEDED)
+
+
+def test_cancels_are_counted_again_after_a_retry() -> None:
+    driver = RunDriver(**with_teardown("finally", "task"))
+    driver.cancel()
+    driver.finish()
+    driver.command("retry")
+    driver.succeed("up")
+    driver.cancel()
+    assert driver.finish() == ["down"]
+
+
+@pytest.mark.parametrize(("role", "has_started"), [("finally", True), ("finally", False), ("cleanup", False)])
+@pytest.mark.parametrize("cause", ["timeout", "fail_fast", "timeout and cancel"])
+def test_inner_run_finishes_its_teardown_whatever_stops_it(role: str, has_started: bool, cause: str) -> None:
+    tasks = {"part": {"workflow": "inner", "timeout": "20s" if "timeout" in cause else "1h"}, "other": call()}
+    workflows = {"inner": with_teardown(role, "workflow"), "two-steps": TWO_STEPS}
+    driver = RunDriver(tasks, workflows=workflows, on_failure="fail_fast")
+    if has_started:
+        driver.succeed("up")
+    if cause == "fail_fast":
+        driver.fail("other")
+    else:
+        driver.succeed("other")
+    if "timeout" in cause:
+        driver.settle(seconds=21)
+    if "cancel" in cause:
+        driver.cancel()
+    assert driver.finish() == ["drain", "delete"]
+    assert (driver.rig.states(driver.run)["part"] is State.SUCCEEDED) == has_started
+
+
+def test_pause_holds_the_teardown_of_an_inner_run_that_was_stopped() -> None:
+    tasks = {"part": {"workflow": "inner"}, "other": call()}
+    driver = RunDriver(tasks, workflows={"inner": with_teardown("finally", "task")}, on_failure="fail_fast")
+    driver.command("pause")
+    driver.fail("other")
+    driver.settle(seconds=6)
+    assert driver.running == []
+    driver.cancel()
+    assert driver.finish() == ["down"]
+
+
+def test_on_failure_stop_starts_nothing_new_in_an_inner_run() -> None:
+    tasks = {"part": {"workflow": "two-steps", "retry": 1}, "other": call()}
+    driver = RunDriver(tasks, workflows={"two-steps": TWO_STEPS}, on_failure="stop")
+    driver.fail("other")
+    assert (driver.finish(), driver.state) == (["drain"], RunState.FAILED)
+    driver.command("retry")
+    assert (driver.finish(), driver.state) == (["delete", "other"], RunState.SUCCEEDED)

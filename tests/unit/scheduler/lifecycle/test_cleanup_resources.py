@@ -1,0 +1,96 @@
+"""Whatever a cleanup has torn down is created again before it is used, and cleanups run in reverse order."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.support.run_driver import RunDriver
+from tests.support.scheduler_harness import call
+from warrener.core.errors import InvalidWorkflow
+from warrener.core.run_states import RunState
+from warrener.workflow.planning.definition import Definition
+
+NESTED = {
+    "net": call(),
+    "subnet": call(needs=["net"]),
+    "vm": call(needs=["subnet"]),
+    "work": call(needs=["vm"]),
+    "delete-net": call(cleanup={"of": "net"}),
+    "delete-vm": call(cleanup={"of": "vm"}),
+}
+IN_ORDER = ["net", "subnet", "vm", "work", "delete-vm", "delete-net"]
+CLUSTER = {"start": call(), "train": call(needs=["start"]), "stop": call(cleanup={"of": "start"})}
+
+
+@pytest.mark.parametrize("cancel", [False, True])
+def test_what_was_created_last_is_cleaned_up_first(cancel: bool) -> None:
+    driver = RunDriver(NESTED)
+    driver.succeed("net", "subnet", "vm")
+    if cancel:
+        driver.cancel()
+    assert driver.finish() == IN_ORDER[4 if cancel else 3 :]
+
+
+@pytest.mark.parametrize("alone", [False, True])
+def test_rerun_creates_nested_resources_again_in_order(alone: bool) -> None:
+    driver = RunDriver(NESTED)
+    driver.finish()
+    driver.command("rerun", tasks=["work"], alone=alone)
+    assert (driver.finish(), driver.state) == (IN_ORDER, RunState.SUCCEEDED)
+
+
+def test_rerun_of_one_task_leaves_other_users_of_the_resource_alone() -> None:
+    driver = RunDriver({**CLUSTER, "compare": call(needs=["start"]), "publish": call(needs=["train"])})
+    driver.finish()
+    driver.command("rerun", tasks=["train"], alone=True)
+    assert driver.finish() == ["start", "train", "stop"]
+    driver.command("rerun", tasks=["publish"], alone=True)
+    assert driver.finish() == ["publish"]
+
+
+def test_resource_that_exists_again_is_not_created_twice() -> None:
+    driver = RunDriver({**CLUSTER, "compare": call(needs=["start"])})
+    driver.finish()
+    driver.command("rerun", tasks=["train"])
+    driver.succeed("start", "train")
+    driver.command("rerun", tasks=["train"])
+    assert driver.finish() == ["compare", "train", "stop"]
+
+
+@pytest.mark.parametrize(
+    ("start", "parts"), [(call(for_each=[0, 1]), ["start[0]", "start[1]"]), ({"workflow": "inner"}, ["one", "two"])]
+)
+def test_retry_creates_all_of_a_partly_created_resource_again(start: dict[str, Any], parts: list[str]) -> None:
+    driver = RunDriver({**CLUSTER, "start": start}, workflows={"inner": {"tasks": {"one": call(), "two": call()}}})
+    driver.succeed(parts[0])
+    driver.fail(parts[1])
+    assert driver.finish() == ["stop"]
+    driver.command("retry")
+    assert driver.finish() == [*parts, "train", "stop"]
+
+
+def test_rerun_of_one_item_creates_all_cleaned_up_items_again() -> None:
+    driver = RunDriver({**CLUSTER, "start": call(for_each=[0, 1])})
+    driver.finish()
+    driver.command("rerun", tasks=["start[1]"])
+    assert driver.finish() == ["start[0]", "start[1]", "train", "stop"]
+
+
+def test_added_task_gets_a_resource_that_was_already_cleaned_up() -> None:
+    driver = RunDriver({**CLUSTER, "plan": call(adds=True)})
+    driver.succeed("start", "train", "stop")
+    driver.succeed("plan", output={"tasks": {"late": call(needs=["start"])}})
+    assert (driver.finish(), driver.state) == (["start", "late", "stop"], RunState.SUCCEEDED)
+
+
+@pytest.mark.parametrize("name", ["start", "stop"])
+@pytest.mark.parametrize("form", [call(cache=True), {"workflow": "middle"}], ids=["task", "workflow"])
+def test_cache_is_rejected_where_a_hit_would_contradict_a_cleanup(name: str, form: dict[str, Any]) -> None:
+    workflows = {"middle": {"tasks": {"a": {"workflow": "inner"}}}, "inner": {"tasks": {"b": call(cache=True)}}}
+    tasks = {**CLUSTER, name: {**form, **({"cleanup": {"of": "start"}} if name == "stop" else {})}}
+    with pytest.raises(InvalidWorkflow, match=f"tasks.{name}.*a cache hit would"):
+        Definition.parse({"workflow": "w", "tasks": tasks, "workflows": workflows})
+    user = {**form, "needs": ["start"]}
+    assert Definition.parse({"workflow": "w", "tasks": {**CLUSTER, "train": user}, "workflows": workflows}).uses_cache

@@ -1,0 +1,147 @@
+"""Moving tasks into a sub-workflow does not change the settings that apply to them."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Any
+
+import pytest
+
+from tests.support.run_driver import RunDriver
+from tests.support.scheduler_harness import Rig, call, job
+from warrener.core.errors import InvalidWorkflow
+from warrener.core.run_states import FINAL, RunState
+from warrener.db.rows.limits import LimitRow
+from warrener.db.rows.tasks import TaskRow
+from warrener.workflow.planning.definition import Definition
+from warrener.workflow.spec.policy import policy_of
+from warrener.workflow.spec.task import Defaults
+
+SETTINGS: dict[str, Any] = {
+    "priority": 7, "weight": 2, "timeout": "9m", "lease": "50s", "grace": "8m", "grace_from": "logical",
+    "deadline": "7h", "deadline_at": "18:00", "expect": "3m", "retry": {"count": 2, "delay": "1s"}, "on_lost": "hold",
+    "on_site_lost": "fail", "limits": [{"name": "db:{{ params.db }}", "weight": 2}], "class": "batch",
+    "requires": ["cpus > 1"], "prefer": ["cpus > 8"], "spread": {"max": 3}, "together": {"by": "site"},
+}  # fmt: skip
+
+
+def with_limits(**maximums: int) -> Rig:
+    rig = Rig()
+    for name, maximum in maximums.items():
+        rig.do(lambda tx, name=name, maximum=maximum: tx.limits.set(LimitRow(name, maximum, "anna", "", rig.now)))
+    return rig
+
+
+def nested(tasks: dict[str, Any]) -> dict[str, Any]:
+    """Return workflows in which `middle` runs these tasks two levels down."""
+    return {"middle": {"tasks": {"down": {"workflow": "inner"}}}, "inner": {"tasks": tasks}}
+
+
+def rows_of(driver: RunDriver) -> dict[str, TaskRow]:
+    rig = driver.rig
+    return {row.name: row for run in rig.all_runs() for row in rig.do(lambda tx, run=run: tx.tasks.of_run(run))}
+
+
+def settings_of(row: TaskRow) -> tuple[Any, ...]:
+    policy = policy_of(row.policy).model_dump(exclude={"outer_workflows", "deadline_s", "deadline_at"})
+    return policy, row.limits, row.site, row.priority, row.weight, row.deadline_at
+
+
+def test_every_default_applies_to_inner_tasks_as_it_does_to_outer_ones() -> None:
+    assert SETTINGS.keys() == {field.alias or name for name, field in Defaults.model_fields.items()}
+    own = {"limits": [], "weight": 1, "retry": 5}
+    driver = RunDriver(
+        {"flat": job(), "flat-own": job(**own), "part": {"workflow": "middle"}},
+        with_limits(**{"db:*": 9}),
+        workflows=nested({"moved": job(), "moved-own": job(**own)}),
+        defaults=SETTINGS,
+        params={"db": "a"},
+        site="west",
+    )
+    rows = rows_of(driver)
+    assert settings_of(rows["moved"]) == settings_of(rows["flat"])
+    assert settings_of(rows["moved-own"]) == settings_of(rows["flat-own"])
+    assert [policy_of(rows[name].policy).retry.count for name in ("part", "down")] == [0, 0]
+
+
+def test_fields_of_the_calling_task_apply_to_inner_tasks() -> None:
+    fields = {name: value for name, value in SETTINGS.items() if name not in ("timeout", "expect", "retry")}
+    driver = RunDriver(
+        {"flat": job(**fields, retry=0), "part": {"workflow": "middle", **fields, "retry": 0}},
+        with_limits(**{"db:*": 9, "tape": 1}),
+        workflows=nested({"moved": job(), "own": job(limits=["tape", "db:a"], requires="gpu.count > 0")}),
+        params={"db": "a"},
+    )
+    rows = rows_of(driver)
+    assert settings_of(rows["moved"]) == settings_of(rows["flat"])
+    assert (rows["own"].limits, policy_of(rows["own"].policy).requires) == (
+        "db:a*2,tape",
+        ("cpus > 1", "gpu.count > 0"),
+    )
+
+
+@pytest.mark.parametrize("where", ["task", "defaults"])
+def test_limit_bounds_the_tasks_of_all_inner_runs(where: str) -> None:
+    limited: dict[str, Any] = {"limits": ["licence"]}
+    driver = RunDriver(
+        {"each": {"workflow": "inner", "for_each": [0, 1], **(limited if where == "task" else {})}},
+        with_limits(licence=1),
+        workflows={"inner": {"tasks": {"plain": call(), "same-limit": call(**limited)}}},
+        defaults=limited if where == "defaults" else {},
+    )
+    for _ in range(4):
+        (only,) = driver.running
+        driver.succeed(only)
+    assert driver.state == RunState.SUCCEEDED
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_max_parallel_is_shared_with_inner_runs(seed: int) -> None:
+    rng = Random(seed)
+    wide = {"wide": call(for_each=[0, 1, 2]), "one": call(), "two": call()}
+    workflows = {"middle": {"tasks": {"down": {"workflow": "inner"}, "beside": call()}}, "inner": {"tasks": wide}}
+    tasks = {"a": {"workflow": "middle"}, "b": {"workflow": "inner"}, "c": call()}
+    driver = RunDriver(tasks, workflows=workflows, max_parallel=2 + seed)
+    for left in range(12, 0, -1):
+        assert len(driver.running) == min(2 + seed, left)
+        driver.succeed(rng.choice(driver.running))
+        if left == 9 - seed:
+            driver.rig.crash()
+            driver.settle()
+    assert driver.state == RunState.SUCCEEDED
+
+
+def test_fail_fast_stops_all_tasks_when_an_inner_task_fails() -> None:
+    tasks = {"part": {"workflow": "middle"}, "outside": call()}
+    driver = RunDriver(tasks, workflows=nested({"breaks": call(), "beside": call()}), on_failure="fail_fast")
+    driver.fail("breaks")
+    assert driver.running == ["outside"]  # until the inner runs have ended
+    driver.settle(seconds=6)
+    assert driver.running == []
+
+
+def test_pause_of_a_workflow_by_name_holds_its_inner_tasks() -> None:
+    driver = RunDriver({"part": {"workflow": "middle"}}, workflows=nested({"one": call(), "two": call(needs=["one"])}))
+    driver.rig.drain("workflow", "w")
+    driver.settle(seconds=2)
+    driver.succeed("one")
+    assert driver.running == []
+    assert driver.state not in FINAL
+
+
+@pytest.mark.parametrize(
+    ("fields", "message"),
+    [
+        ({"limits": [{"name": "tape", "keep": "task"}]}, "limits: each task of the inner run takes the limit"),
+        ({"adds": True}, "adds: the output of a sub-workflow cannot add tasks"),
+        ({"abort_on": {"exit": 3}}, "abort_on: a sub-workflow has no exit code"),
+        ({"together": {"with": "first"}}, "together: the tasks of an inner run cannot be placed"),
+        ({"retry": {"count": 1, "on": ["exit:3"]}}, "retry: a sub-workflow only fails with"),
+        ({"workflow": "middle"}, "workflow: a task of middle names the group 'archive'"),
+    ],
+)
+def test_field_that_cannot_take_effect_is_rejected(fields: dict[str, Any], message: str) -> None:
+    tasks = {"first": call(), "part": {"workflow": "plain", "needs": ["first"], **fields}}
+    workflows = {"plain": {"tasks": {"a": call()}}, **nested({"a": call(group="archive")})}
+    with pytest.raises(InvalidWorkflow, match=f"tasks.part.{message}"):
+        Definition.parse({"workflow": "w", "tasks": tasks, "workflows": workflows, "groups": {"archive": {"max": 1}}})

@@ -1,0 +1,176 @@
+"""Only a retry of the same work resumes. Any other task that runs again starts from nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from tests.support.run_driver import RunDriver
+from tests.support.scheduler_harness import call, job
+from warrener.core.kinds import Kind
+from warrener.core.run_states import RunState
+from warrener.db.base import Changes
+from warrener.workflow.planning.definition import Definition
+from warrener.workflow.planning.submission import definition_row
+
+INNER = {"params": {"p": 0}, "tasks": {"load": call(), "check": call(needs=["load"])}}
+PROGRESS = {"progress": {"share": 0.5, "words": "half"}}
+
+
+def rerun_source_alone_then_retry(driver: RunDriver) -> None:
+    driver.command("rerun", tasks=["source"], alone=True)
+    driver.succeed("source")
+    driver.command("retry")
+
+
+def rerun_with_another_source(driver: RunDriver) -> None:
+    digest = driver.rig.run(driver.run).digest
+    old = Definition.accepted(driver.rig.do(lambda tx: tx.runs.definition(digest))).definition
+    new = Definition.parse({**old, "tasks": {**old["tasks"], "source": call("demo.other")}})
+    driver.rig.do(lambda tx: tx.write(Changes(definitions=[definition_row(new, driver.rig.now)])))
+    driver.command("rerun", digest=new.digest)
+
+
+COMMANDS: dict[str, tuple[Callable[[RunDriver], None], bool]] = {
+    "retry": (lambda driver: driver.command("retry"), True),
+    "rerun": (lambda driver: driver.command("rerun"), True),
+    "rerun --from source": (lambda driver: driver.command("rerun", tasks=["source"]), False),
+    "rerun --from work": (lambda driver: driver.command("rerun", tasks=["work"]), False),
+    "rerun --only work": (lambda driver: driver.command("rerun", tasks=["work"], alone=True), False),
+    "rerun --only source, retry": (rerun_source_alone_then_retry, False),
+    "rerun --with": (rerun_with_another_source, False),
+}
+"""Ways to run the failed task `work` again, and whether it resumes."""
+
+
+def run_again(driver: RunDriver, command: str) -> bool:
+    send, resumes = COMMANDS[command]
+    send(driver)
+    if "source" in driver.running:
+        driver.succeed("source")
+    return resumes
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+def test_inner_run_is_resumed_only_by_a_retry(command: str) -> None:
+    tasks = {"source": call(), "work": {"workflow": "inner", "needs": ["source"]}}
+    driver = RunDriver(tasks, workflows={"inner": INNER})
+    driver.succeed("source", "load")
+    driver.fail("check")
+    resumes = run_again(driver, command)
+    assert (driver.finish(), driver.state) == (["check"] if resumes else ["load", "check"], RunState.SUCCEEDED)
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+def test_checkpoint_and_progress_are_handed_only_to_a_retry(command: str) -> None:
+    driver = RunDriver({"source": call(), "work": call(needs=["source"], retry={"count": 1, "delay": "1s"})})
+    driver.succeed("source")
+    driver.fail("work", **PROGRESS)
+    driver.settle(seconds=2)
+    assert (driver.order("work").first_attempt, bool(driver.order("work").progress)) == (1, True)
+    driver.fail("work", **PROGRESS)
+    resumes = run_again(driver, command)
+    driver.rig.crash()
+    order = driver.order("work")
+    assert (order.first_attempt, bool(order.progress)) == ((1, True) if resumes else (3, False))
+    driver.fail("work")
+    driver.settle(seconds=2)
+    assert (driver.order("work").first_attempt, bool(driver.order("work").progress)) == (order.first_attempt, resumes)
+
+
+@pytest.mark.parametrize("command", ["retry", "rerun --from source", "rerun --from work", "rerun --only work"])
+def test_map_keeps_its_finished_items_only_in_a_retry(command: str) -> None:
+    driver = RunDriver({"source": call(), "work": call(needs=["source"], for_each=[0, 1])})
+    driver.succeed("source", "work[0]")
+    driver.fail("work[1]")
+    resumes = run_again(driver, command)
+    orders = [driver.order(name) for name in driver.running]
+    expected = [("work[1]", True)] if resumes else [("work[0]", False), ("work[1]", False)]
+    assert [(order.task_name, order.first_attempt < order.attempt) for order in orders] == expected
+
+
+@pytest.mark.parametrize("how", ["finally", "join"])
+def test_retry_does_not_resume_a_task_whose_upstream_task_runs_again(how: str) -> None:
+    work: dict[str, Any] = {"workflow": "inner"}
+    if how == "join":
+        work["needs"] = [{"task": "source", "on": "done"}]
+    top = {"finally": ["work"]} if how == "finally" else {}
+    driver = RunDriver({"source": call(), "work": work}, workflows={"inner": INNER}, **top)
+    driver.fail("source")
+    driver.succeed("load")
+    driver.fail("check")
+    driver.command("retry")
+    assert driver.finish() == ["source", "load", "check"]
+
+
+def test_retry_does_not_resume_a_task_whose_parameters_were_changed() -> None:
+    driver = RunDriver({"work": call(args={"p": "{{ params.p }}"})}, params={"p": 1})
+    driver.command("change", params={"p": 2})
+    driver.fail("work")
+    driver.command("retry")
+    assert (driver.order("work").body["args"], driver.order("work").first_attempt) == ({"p": 2}, 2)
+
+
+def test_each_iteration_of_a_loop_starts_from_nothing() -> None:
+    driver = RunDriver({"work": call(repeat={"max": 3})})
+    driver.succeed("work")
+    assert driver.order("work").first_attempt == 2
+    driver.fail("work")
+    driver.command("retry")  # it goes back to the first iteration
+    assert driver.order("work").first_attempt == 3
+
+
+def test_retry_of_a_loop_does_not_resume_the_inner_run_of_a_later_iteration() -> None:
+    driver = RunDriver({"work": {"workflow": "inner", "repeat": {"max": 2}}}, workflows={"inner": INNER})
+    driver.succeed("load", "check", "load")
+    driver.fail("check")
+    driver.command("retry")
+    assert driver.finish() == ["load", "check"] * 2
+
+
+@pytest.mark.parametrize("is_finished", [False, True])
+def test_rerun_does_not_adopt_an_inner_run_that_an_operator_retried(is_finished: bool) -> None:
+    driver = RunDriver({"work": {"workflow": "inner"}}, workflows={"inner": INNER})
+    driver.succeed("load")
+    inner = driver.order("check").run
+    driver.fail("check")
+    driver.command("retry", inner)
+    if is_finished:
+        driver.succeed("check")
+    driver.command("rerun", tasks=["work"])
+    assert driver.finish() == ["load", "check"]
+
+
+def test_delay_applies_again_after_a_rerun_of_the_upstream_task() -> None:
+    driver = RunDriver({"ship": call(), "verify": call(needs=["ship"], delay="10s")})
+    driver.finish()
+    driver.command("rerun", tasks=["ship"])
+    driver.succeed("ship")
+    assert driver.running == []
+    assert driver.finish() == ["verify"]
+
+
+def test_later_jobs_are_told_which_output_files_a_rerun_has_made_stale() -> None:
+    def writes(name: str, **fields: Any) -> dict[str, Any]:
+        return {"job": {"argv": ["true"], "outputs": [name]}, **fields}
+
+    tasks = {
+        "list": job(),
+        "large": writes("out/large", when="tasks.list.output | length > 1"),
+        "each": writes("out/item-{{ item }}", for_each="tasks.list.output"),
+        "merge": job(needs=["large", "each"], join="none_failed"),
+    }
+    driver = RunDriver(tasks, kind=Kind.JOB)
+    driver.succeed("list", output=["a", "b"])
+    large, first, last = (driver.order(name).n for name in ("large", "each[0]", "each[1]"))
+    driver.succeed("large", "each[0]", "each[1]")
+    assert driver.order("merge").stale_outputs == []
+    driver.succeed("merge")
+    driver.command("rerun", tasks=["list"])
+    driver.succeed("list", output=["a"])
+    assert driver.order("each[0]").stale_outputs == [(large, large, 1)]  # it could still be a cache hit of an old item
+    driver.rig.crash()
+    driver.succeed("each[0]")
+    assert driver.order("merge").stale_outputs == [(first, last, 1), (large, large, 1)]

@@ -1,0 +1,61 @@
+"""What is over leaves the store: definitions go once no run has them."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from tests.support.scheduler_harness import memory_store
+from warrener.config.settings import Settings
+from warrener.core.clock import SystemClock
+from warrener.db.base import Changes
+from warrener.db.rows.runs import DefinitionRow
+from warrener.maintenance.archive import Archive
+from warrener_services.scheduler.loop.retention import Keeping, OldRuns
+
+
+@pytest.mark.parametrize(("kept", "shard", "stays"), [("30d", 0, False), ("30d", 3, True), ("10s", 0, True)])
+async def test_a_definition_without_runs_leaves_by_the_owner_of_the_first_shard(
+    kept: str, shard: int, stays: bool
+) -> None:
+    keeping = Keeping(runs={"30d": timedelta(days=30), "10s": timedelta(seconds=10)}[kept])
+    with memory_store() as store:
+        await store.migrate(shards=4)
+        unused = DefinitionRow("d", "w", "1", "{}", datetime.now(UTC))
+        await store.transact(lambda tx: tx.write(Changes(definitions=[unused])))
+        await OldRuns(store, SystemClock(), lambda _: keeping).retire({shard: 0})
+        assert (await store.read(lambda tx: tx.runs.definition("d")) is not None) is stays
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "stays"),
+    [("keep_runs", "forever", True), ("old_runs", "of a newer version", True), ("log", "of a newer version", False)],
+)
+async def test_the_configuration_in_the_store_holds_before_gossip_has_told_it(
+    tmp_path: Path, name: str, value: str, stays: bool
+) -> None:
+    keeping = partial(Keeping.of, Settings(keep_runs=timedelta(days=30)), Archive(tmp_path, "one"))
+    with memory_store() as store:
+        await store.migrate(shards=4)
+        unused = DefinitionRow("d", "w", "1", "{}", datetime.now(UTC))
+        await store.transact(lambda tx: tx.write(Changes(definitions=[unused])))
+        await store.transact(lambda tx: tx.configuration.set(name, value, datetime.now(UTC)))
+        await OldRuns(store, SystemClock(), keeping).retire({0: 0})
+        assert (await store.read(lambda tx: tx.runs.definition("d")) is not None) is stays
+
+
+async def test_a_purge_stops_when_its_policy_is_corrected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    steps = [500, 500, 0]
+
+    async def step(*_: object) -> int:
+        await store.transact(lambda tx: tx.configuration.set("keep_runs", "forever", datetime.now(UTC)))
+        return steps.pop(0)
+
+    monkeypatch.setattr(OldRuns, "_step", step)
+    keeping = partial(Keeping.of, Settings(keep_runs=timedelta(hours=1)), Archive(tmp_path, "one"))
+    with memory_store() as store:
+        await store.migrate(shards=4)
+        assert await OldRuns(store, SystemClock(), keeping).retire({0: 0}) == 500

@@ -1,0 +1,154 @@
+"""Alerts: what they carry is clean, whoever chose the words."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from tests.support.complexity import grows_too_fast
+from warrener.messages.base import decode, encode
+from warrener.messages.events import AlertNote
+from warrener.scheduling.alerts import (
+    MAX_EXCERPT_BYTES,
+    MAX_LINE,
+    MAX_SUBJECT,
+    RULES,
+    Alert,
+    AlertKind,
+    Severity,
+    clean,
+    one_line,
+    redacted,
+    rule_of,
+)
+
+AT = datetime(2026, 3, 1, 12, tzinfo=UTC)
+ANY = st.text(st.characters(exclude_categories=()), max_size=2_000)
+"""Any text at all, lone surrogates as well."""
+
+
+@given(ANY, ANY, ANY)
+def test_whatever_goes_in_every_line_is_one_clean_line(subject: str, text: str, excerpt: str) -> None:
+    fields = {"site": subject, "owner": text, "cause": text, "look": text}
+    alert = Alert(AlertKind.TASK_FAILED, subject, text, **fields, excerpt=excerpt)
+
+    for line in (alert.subject, alert.text, alert.site, alert.owner, alert.cause, alert.look):
+        assert len(line) <= MAX_LINE
+        assert not set(line) & {*map(chr, [*range(32), *range(0x7F, 0xA0)]), "\u2028", "\u2029", "\u202e", "\ud800"}
+    assert 0 < len(alert.subject) <= MAX_SUBJECT
+    assert len(alert.excerpt.encode()) <= MAX_EXCERPT_BYTES
+    assert not set(alert.excerpt) & set("\r\x00\x1b\u202e")
+
+
+@given(ANY, ANY)
+def test_cleaning_twice_changes_nothing_more(subject: str, text: str) -> None:
+    once = Alert(AlertKind.BACKLOG, subject, text, excerpt=text)
+
+    assert Alert(AlertKind.BACKLOG, once.subject, once.text, excerpt=once.excerpt) == once
+
+
+@given(ANY, ANY, st.booleans())
+def test_an_alert_travels_as_it_is(subject: str, text: str, over: bool) -> None:
+    alert = Alert(AlertKind.TASK_POISON, subject, text, over=over, excerpt=text, severity=Severity.INFO)
+
+    assert decode(AlertNote.KIND, encode(AlertNote.of(alert, AT)), AlertNote).alert() == alert
+
+
+def test_a_new_line_in_a_name_stays_in_its_line() -> None:
+    alert = Alert(AlertKind.TASK_FAILED, "run/plot\r\nBcc: eve@example.org", "plot\nfailed")
+
+    assert alert.subject == "run/plot Bcc: eve@example.org"
+    assert alert.text == "plot failed"
+
+
+@pytest.mark.parametrize(
+    ("text", "shown"),
+    [
+        ("amqp://me:s3cret@host/vhost is away", "amqp://me:***@host/vhost is away"),
+        ("PASSWORD=hunter2 ./run", "PASSWORD=*** ./run"),
+        ('{"api_key": "abcdef123"}', '{"api_key": "***"}'),
+        ('login with password="two words" failed', 'login with password="***" failed'),
+        ("passwd: 'it\\'s two', user: ada", "passwd: '***', user: ada"),
+        ('{"password": "a\\"b c", "user": "ada"}', '{"password": "***", "user": "ada"}'),
+        ('password="cut off in the', 'password="***'),
+        ('secret="one line\nand another', 'secret="***\nand another'),
+        ("password=a,b ./run", "password=*** ./run"),
+        ('password="" ./run', 'password="" ./run'),
+        ("Authorization: Bearer abcdefghijkl.mnop", "Authorization: Bearer ***"),
+        ("Authorization: Basic bWU6c2VzYW1l", "Authorization: Basic ***"),
+        ("upload with token: abcdef", "upload with token: ***"),
+        ("CLIENT_SECRET=abcdef ./run", "CLIENT_SECRET=*** ./run"),
+        ("passwd=abcdef", "passwd=***"),
+        ("id AKIAABCDEFGHIJKLMNOP here", "id *** here"),
+        *((f"push by {mark}{'a1' * 10}!", "push by ***!") for mark in ("ghp_", "gho_", "ghu_", "ghs_", "ghr_")),
+        *((f"push by {mark}{'a1' * 10}!", "push by ***!") for mark in ("glpat-", "xoxb-", "xoxp-")),
+        ("-----BEGIN RSA PRIVATE KEY-----\nMIIE\n-----END RSA PRIVATE KEY-----\nafter", "***\nafter"),
+        ("MIIE\n-----END RSA PRIVATE KEY-----\nafter", "***\nafter"),
+        ("-----BEGIN PRIVATE KEY-----\nMII-E", "***"),
+        ("jwt eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiIxMjM0NTY3ODkwIn0.c2lnbmF0dXJl!", "jwt ***!"),
+        (
+            "a-long-prefix-of-a-name-that-goes-on-and-on-MY_API_KEY=abc",
+            "a-long-prefix-of-a-name-that-goes-on-and-on-MY_API_KEY=***",
+        ),
+        ("nothing to hide, 3:15 pm, https://host/path", "nothing to hide, 3:15 pm, https://host/path"),
+    ],
+)
+def test_what_looks_like_a_secret_is_hidden(text: str, shown: str) -> None:
+    assert redacted(text) == shown
+
+
+@pytest.mark.parametrize(
+    ("text", "line"),
+    [
+        ("short ", "short"),
+        ("a  b\n c", "a b c"),
+        ("x" * 10, "x" * 10),
+        ("x" * 11, "x" * 9 + "…"),
+        ("ä" * 11, "ä" * 9 + "…"),
+    ],
+)
+def test_a_text_becomes_one_line_of_at_most_so_many_letters(text: str, line: str) -> None:
+    assert one_line(text, 10) == line
+
+
+def test_escapes_without_an_end_take_their_line_and_no_more() -> None:
+    assert clean("a\x1b]0;title\nb\x1b]0;title\x07c\x1b]8;;http://x\x1b\\d") == "a\nbcd"
+
+
+def test_a_text_is_cut_before_it_is_searched() -> None:
+    texts = {lines: "password=\x1b]\n" * lines for lines in (4_000, 400_000)}
+
+    def alerts(lines: int) -> None:
+        for _ in range(5):
+            Alert(AlertKind.TASK_FAILED, "run/task", "it failed", excerpt=texts[lines])
+
+    assert not grows_too_fast(alerts, *texts)
+
+
+def test_the_half_line_where_a_text_is_cut_is_left_out() -> None:
+    text = f"password={'secret' * 2_000}\nthe last line"
+
+    assert Alert(AlertKind.TASK_FAILED, "run/task", "it failed", excerpt=text).excerpt == "the last line"
+
+
+def test_of_a_long_text_the_end_is_kept_in_whole_letters() -> None:
+    excerpt = Alert(AlertKind.TASK_FAILED, "run/task", "it failed", excerpt="begin" + "ä" * 3_000).excerpt
+
+    assert excerpt == "…" + "ä" * 2_046
+    assert len(excerpt.encode()) == MAX_EXCERPT_BYTES - 1  # half a letter had no room
+
+
+def test_every_kind_has_its_rule_and_an_unknown_one_is_an_error() -> None:
+    assert RULES.keys() == set(AlertKind)
+    assert rule_of("of-a-newer-version").severity is Severity.ERROR
+    assert Alert("of-a-newer-version", "x", "y").severity is Severity.ERROR
+
+
+def test_the_same_subject_of_the_same_kind_is_one_episode() -> None:
+    raised = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 does not answer")
+    over = Alert(AlertKind.MEMBER_FAILED, "host-1", "host-1 is back", over=True)
+
+    assert raised.episode == over.episode != Alert(AlertKind.MEMBER_LEFT, "host-1", "").episode

@@ -1,0 +1,53 @@
+"""Whether a task runs, by the ends of its needs: the two tables, against a naive reading of what they promise."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import permutations, product
+
+import pytest
+
+from tests.support import reference_joins
+from warrener.core.task_states import FINAL
+from warrener.scheduling.joins import EDGES, JOINS, Fate, Join, Verdict, join, verdict_on
+
+CONDITIONS = [None, "succeeded", "failed", "done", "skipped", "case:x", "case:y,z"]
+EDGES_READ = [
+    (verdict_on(on, state, "x"), reference_joins.edge(on, state, "x"))
+    for on, state in product(CONDITIONS, sorted(FINAL))
+]
+"""The verdict on every edge, and how the documentation has it."""
+
+
+def fates(how: Join, verdicts: Sequence[Verdict]) -> Iterator[Fate | None]:
+    """Yield the fate after each need, as a scheduler learns of them one by one."""
+    seen = Verdict(0)
+    for left, verdict in reversed(list(enumerate(reversed(verdicts)))):
+        fate, seen = join(how, seen, verdict, left)
+        yield fate
+
+
+@pytest.mark.parametrize("how", Join)
+def test_every_combination_of_three_needs_ends_as_the_documentation_says(how: Join) -> None:
+    for needs in product(EDGES_READ, repeat=3):
+        decided = next(fate for fate in fates(how, [verdict for verdict, _ in needs]) if fate)
+        assert decided == reference_joins.fate(how, [read for _, read in needs]), needs
+
+
+@pytest.mark.parametrize("how", Join)
+def test_the_order_of_the_ends_changes_nothing_but_the_moment(how: Join) -> None:
+    for verdicts in product(Verdict, repeat=3):
+        found = {next(fate for fate in fates(how, order) if fate) for order in permutations(verdicts)}
+        assert len(found) == 1
+
+
+def test_a_join_is_told_early_only_by_the_first_kept_edge_of_any_and_the_first_broken_one_of_all() -> None:
+    for how, verdicts in product(Join, product(Verdict, repeat=3)):
+        early = [fate for fate in list(fates(how, verdicts))[:-1] if fate]
+        first = {Join.ANY: Verdict.KEPT, Join.ALL_SUCCEEDED: Verdict.BROKEN}.get(how)
+        assert bool(early) == (first in verdicts[:-1])
+
+
+def test_the_tables_know_every_end_and_every_join() -> None:
+    assert all(ends.keys() == FINAL for ends in EDGES.values())
+    assert JOINS.keys() == set(Join)

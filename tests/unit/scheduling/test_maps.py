@@ -1,0 +1,47 @@
+"""How many items of a map are begun, and how many may fail."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from warrener.scheduling.maps import AT_LEAST, AT_ONCE, Bounds, is_over, is_tolerated, room
+
+
+class Items(NamedTuple):
+    size: int
+    made: int = 0
+    ended: int = 0
+    failed: int = 0
+
+
+@st.composite
+def progresses(draw: st.DrawFn) -> Items:
+    made = draw(st.integers(0, 5_000))
+    ended = draw(st.integers(0, made))
+    return Items(made + draw(st.integers(0, 5_000)), made, ended, draw(st.integers(0, ended)))
+
+
+@given(progresses(), st.none() | st.integers(1, 2_000), st.booleans())
+def test_items_are_begun_up_to_the_first_bound(progress: Items, most: int | None, is_line_short: bool) -> None:
+    begun = room(progress, Bounds(max_parallel=most), is_line_short=is_line_short)
+    left, going = progress.size - progress.made, progress.made - progress.ended
+    bounds = [left, AT_ONCE]
+    bounds += [] if most is None else [max(0, most - going)]
+    bounds += [] if is_line_short else [max(0, AT_LEAST - going)]
+    assert begun == min(bounds)
+
+
+@pytest.mark.parametrize(
+    ("failed", "tolerate", "well"),
+    [(0, 0, True), (1, 0, False), (2, 2, True), (3, 2, False), (4, "50%", True), (5, "50%", False), (1, "12.5%", True)],
+)
+def test_so_many_of_eight_items_may_fail(failed: int, tolerate: int | str, well: bool) -> None:
+    progress = Items(8, made=6, ended=6, failed=failed)
+    assert is_tolerated(progress, Bounds(tolerate=tolerate)) is well
+    assert is_over(progress, Bounds(tolerate=tolerate, fail_fast=True)) is not well
+    assert not is_over(progress, Bounds(tolerate=tolerate))
+    assert is_over(Items(8, made=8), Bounds())

@@ -1,0 +1,44 @@
+"""Servers end with the program that started them, also if it is killed."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.attempts import alive
+from tests.support.waiting import until_now
+
+ROOT = Path(__file__).parents[4]
+PROGRAM = """
+import sys, time
+from pathlib import Path
+from tests.support.servers.process import Process
+folder = Path(sys.argv[1])
+for number in range(2):
+    command = ["sh", "-c", "setsid sleep 60 & sleep 60 & echo $! >> pids; wait"]
+    Process.start("server", command, log=folder / "log", cwd=folder)
+print(flush=True)
+time.sleep(60)
+"""
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT])
+def test_servers_end_with_their_program(tmp_path: Path, number: signal.Signals) -> None:
+    with subprocess.Popen(
+        [sys.executable, "-c", PROGRAM, tmp_path], cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
+    ) as program:
+        assert program.stdout is not None
+        program.stdout.readline()
+        until_now(lambda: len(pids(tmp_path)) == 2)
+        assert all(map(alive, pids(tmp_path)))
+        program.send_signal(number)
+    until_now(lambda: not any(map(alive, pids(tmp_path))))
+
+
+def pids(folder: Path) -> list[int]:
+    written = folder / "pids"
+    return [int(pid) for pid in written.read_text().split()] if written.exists() else []

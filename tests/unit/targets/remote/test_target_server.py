@@ -1,0 +1,32 @@
+"""The helper at a site tells of its jobs page by page."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from warrener.core.ids import AttemptRef, RunId
+from warrener.targets.base import Started
+from warrener.targets.remote import target_server
+
+NOBODY: Any = None
+
+
+async def test_no_job_is_passed_over_while_others_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(target_server, "_PAGE_CHARACTERS", 1)
+    jobs = {n: Started(AttemptRef(RunId("0" * 16), n, 1), "note") for n in range(12)}
+
+    async def found() -> list[Started]:
+        return list(jobs.values())
+
+    target: Any = SimpleNamespace(found=found)
+    served, after, told = target_server._Served(target, NOBODY, NOBODY), "", []
+    while page := await served.found(after):
+        [(ref, _)] = page
+        after = ref.file_name
+        told.append(ref.n)
+        if ref.n % 2:
+            del jobs[ref.n]
+    assert sorted(told) == list(range(12))

@@ -1,0 +1,180 @@
+"""Nothing that travels is unbounded: no number, text, list, mapping or moment of any message, request or answer."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Iterator, Mapping
+from importlib import import_module
+from pathlib import Path
+from pkgutil import walk_packages
+from re import _parser  # type: ignore[attr-defined]
+from typing import Annotated, Any
+
+import pytest
+from fastapi.dependencies.utils import get_flat_params
+from pydantic import BaseModel, Field, TypeAdapter, ValidationError
+
+import warrener
+from warrener.api import admin, alerts, data, runs, schedules, tasks
+from warrener.core import field_types
+from warrener.core.errors import InvalidMessage
+from warrener.core.field_types import Instant
+from warrener.messages.base import decode
+from warrener.messages.dispatches import Refusal
+from warrener.messages.heartbeats import Heartbeat
+from warrener.messages.registry import KINDS
+from warrener_services.gateway import routes
+
+MODELS: dict[str, type[BaseModel]] = {
+    **KINDS,
+    **{
+        name: found
+        for part in (alerts, data, admin, runs, schedules, admin, tasks)
+        for name, found in vars(part).items()
+        if inspect.isclass(found) and issubclass(found, BaseModel) and found is not BaseModel
+    },
+}
+WITHIN = ("schema", "items_schema", "keys_schema", "values_schema")
+
+Checks = Mapping[str, Any]
+"""What pydantic checks of a value: https://docs.pydantic.dev/latest/api/pydantic_core_schema/."""
+
+
+def parts(checks: Checks, path: str, known: Mapping[str, Checks]) -> Iterator[tuple[str, Checks]]:
+    """Go through everything that a model checks, with the place of each part."""
+    known = {**known, **{one["ref"]: one for one in checks.get("definitions", ())}}
+    if checks["type"] == "definition-ref":
+        checks = known[checks["schema_ref"]]
+    if checks["type"] == "function-wrap" and checks["function"]["function"] is field_types._read:
+        return
+    yield path, checks
+    if checks["type"] == "model-fields":
+        for name, field in checks["fields"].items():
+            yield from parts(field["schema"], f"{path}.{name}", known)
+    for choice in checks.get("choices", ()):
+        yield from parts(choice[0] if isinstance(choice, tuple) else choice, path, known)
+    for inner in () if is_json(checks) else WITHIN:
+        schemas = checks.get(inner, [])
+        for schema in schemas if isinstance(schemas, list) else [schemas]:  # a tuple has one schema per position
+            yield from parts(schema, path, known)
+
+
+def everything() -> list[tuple[str, Checks]]:
+    return [
+        found for name, model in MODELS.items() for found in parts(model.__pydantic_core_schema__, name, {})
+    ]  # fmt: skip
+
+
+def parameters() -> list[tuple[str, Checks]]:
+    """Go through what the gateway reads from paths, queries and headers."""
+    return [
+        part
+        for module in walk_packages(routes.__path__, f"{routes.__name__}.")
+        for route in getattr(getattr(import_module(module.name), "router", None), "routes", ())
+        for given in get_flat_params(route.dependant)
+        for part in parts(
+            TypeAdapter(Annotated[given.field_info.annotation, given.field_info]).core_schema,
+            f"{route.name}({given.name})",
+            {},
+        )
+    ]
+
+
+def is_json(part: Checks) -> bool:
+    """Tell a document of somebody's own: the size of the whole body bounds it."""
+    return part["type"] == "dict" and part["values_schema"]["type"] == "any"
+
+
+def is_bounded(part: Checks) -> bool:
+    match part["type"]:
+        case "int":
+            return {"ge", "le"} <= part.keys()
+        case "float":
+            return {"ge", "le"} <= part.keys() and part.get("allow_inf_nan") is False
+        case "str":
+            return "max_length" in part or _parser.parse(part.get("pattern", ".*")).getwidth()[1] <= 255
+        case "dict" if is_json(part):
+            return True
+        case "list" | "dict" | "tuple" | "set" | "frozenset" | "bytes":
+            return "max_length" in part or (part["type"] == "tuple" and "variadic_item_index" not in part)
+        case kind:
+            return kind not in {"datetime", "date", "time", "timedelta", "decimal", "complex", "generator"}
+
+
+def test_the_walk_finds_what_is_there() -> None:
+    found = everything()
+    assert {"heartbeat/1.attempts.token", "Submission.runs.priority", "demand/1.lanes.sites"} <= {
+        one for one, _ in found
+    }
+    assert {part["type"] for _, part in found} >= {"str", "int", "float", "list", "dict", "any"}
+
+
+def test_everything_that_travels_is_bounded() -> None:
+    unbounded = {f"{place}: {part['type']}" for place, part in everything() if not is_bounded(part)}
+    assert unbounded == set()
+
+
+def test_every_parameter_of_a_request_is_bounded() -> None:
+    found = parameters()
+    assert {"logs(name)", "logs(start)", "alerts(before)", "drain(name)"} <= {place for place, _ in found}
+    in_heads = {"str", "list"}  # a request's head has at most 64 KiB
+    assert {place for place, part in found if part["type"] not in in_heads and not is_bounded(part)} == set()
+
+
+def test_no_pattern_lets_a_line_end_through() -> None:
+    patterns = {part["pattern"]: place for place, part in everything() if "pattern" in part}
+    assert len(patterns) > 4
+    for pattern, place in patterns.items():
+        check = TypeAdapter(Annotated[str, Field(pattern=pattern)])
+        sample = next(text for text in ("a", "0" * 16, "0" * 32, "0" * 64, "class=a") if takes(check, text))
+        assert place == "AckAsked.note" or not takes(check, f"{sample}\n"), f"{place}: {pattern}"
+
+
+def takes(check: TypeAdapter[Any], text: str) -> bool:
+    try:
+        check.validate_python(text)
+    except ValidationError:
+        return False
+    return True
+
+
+@pytest.mark.parametrize(("folder", "where"), [("common", ["instants.py"]), ("services", [])])
+def test_moments_have_one_type(folder: str, where: list[str]) -> None:
+    """Another type of moments would let the ends of the calendar in again."""
+    top = Path(warrener.__file__).parents[2] / folder
+    assert [path.name for path in top.rglob("*.py") if "AwareDatetime" in path.read_text()] == where
+
+
+@pytest.mark.parametrize(
+    ("text", "read"),
+    [
+        ("2026-12-18T09:30:00Z", "2026-12-18T09:30:00+00:00"),
+        ("2026-12-18T09:30:00+14:00", "2026-12-17T19:30:00+00:00"),
+        ("0002-01-01T00:00:00Z", "0002-01-01T00:00:00+00:00"),
+        ("1958-07-01T00:00:00Z", "1958-07-01T00:00:00+00:00"),
+        ("9998-12-31T23:59:59.999999Z", "9998-12-31T23:59:59.999999+00:00"),
+        ("0001-01-01T00:00:00+23:59", "a moment lies between 0002-01-01 and 9998-12-31, in UTC"),
+        ("9999-12-31T23:59:59-23:59", "a moment lies between 0002-01-01 and 9998-12-31, in UTC"),
+        ("0002-01-01T00:00:00+00:01", "a moment lies between 0002-01-01 and 9998-12-31, in UTC"),
+        ("9998-12-31T23:59:59-00:01", "a moment lies between 0002-01-01 and 9998-12-31, in UTC"),
+        ("2026-12-18T09:30:00", "a moment has a date, a time and an offset from UTC, such as 2026-12-18T09:30:00Z"),
+        ("yesterday", "a moment has a date, a time and an offset from UTC, such as 2026-12-18T09:30:00Z"),
+        (1e300, "a moment has a date, a time and an offset from UTC, such as 2026-12-18T09:30:00Z"),
+    ],
+)
+def test_a_moment_is_one_in_utc_or_refused_with_a_sentence(text: object, read: str) -> None:
+    try:
+        found = TypeAdapter(Instant).validate_python(text).isoformat()
+    except ValidationError as error:
+        (problem,) = error.errors()
+        found = problem["msg"]
+    assert found == read
+
+
+def test_words_for_people_are_cut_and_never_refused() -> None:
+    assert len(Refusal(run="0" * 16, n=0, attempt=1, seq=1, reason="x" * 5_000).reason) == 1_000
+
+
+def test_a_body_is_refused_by_its_length_before_it_is_read() -> None:
+    with pytest.raises(InvalidMessage, match=r"^a heartbeat/1 message of 900,000 bytes: at most 524,288 are read$"):
+        decode("heartbeat/1", b"{" * 900_000, Heartbeat)

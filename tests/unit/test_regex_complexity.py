@@ -1,0 +1,123 @@
+"""Every regular expression of the code takes time in proportion to the text, however the text was chosen."""
+
+from __future__ import annotations
+
+import ast
+import importlib
+import pkgutil
+import re
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+import pytest
+
+import warrener
+import warrener_services
+from tests.support.complexity import grows_too_fast
+
+PIECES = (
+    "a", "Z", "0", "é", " ", "\n", "-", "_", ".", "/", ":", "=", "%", "\\", "'", '"', "+", "a-", "a.", "a_", "0.", "1e",
+    "1s", "a@", "://", "://a:", "a://b:c", "password", "password=", 'password="', "password='\\", "token ", "api_",
+    "key:", "bearer ", "Basic aaaaaaaa", "ghp_", "glpat-", "xoxb-", "AKIA", "eyJ", "eyJ-", "eyJaaaaaaaaaa.",
+    "-----BEGIN ", "-----BEGIN PRIVATE KEY-----", "-----END ", "\x1b", "\x1b]", "\x1b[", "\x1b[0;", "\x1bP\\", "\x9b0",
+    "{%",
+    '"\\', "'\\", "{%- ", "{{ ", "tasks.", "tasks.a-", "\\u0000", "nvidia", "agent: joined: 1",
+)  # fmt: skip
+END = "\n!"
+"""What most patterns fail at, so that they look back."""
+SHORT, LONG = 2_500, 10_000
+SEARCHES = ("search", "match", "sub", "findall", "finditer", "split")
+OF_RE = {f"re.{way}" for way in (*SEARCHES, "fullmatch")}
+
+
+@dataclass(frozen=True)
+class Use:
+    """A pattern, and how the code looks for it."""
+
+    place: str
+    pattern: re.Pattern[Any]
+    way: str
+
+    def look_through(self, text: str) -> None:
+        """Look once through a text."""
+        look: Callable[..., Any] = getattr(self.pattern, self.way)
+        there, nothing = (text.encode(), b"") if isinstance(self.pattern.pattern, bytes) else (text, "")
+        for _ in (
+            look(there) if self.way == "finditer" else [look(nothing, there) if self.way == "sub" else look(there)]
+        ):
+            pass
+
+
+def modules() -> Iterator[ModuleType]:
+    for package in (warrener, warrener_services):
+        for found in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
+            if ".migrations." not in found.name and not found.name.endswith("__main__"):
+                yield importlib.import_module(found.name)
+
+
+def uses_in(module: ModuleType) -> Iterator[Use]:
+    assert module.__file__
+    tree = ast.parse(Path(module.__file__).read_text(encoding="utf-8"))
+    nodes = list(ast.walk(tree))
+    searches = [node for node in nodes if isinstance(node, ast.Attribute) and node.attr in SEARCHES]
+    called = {(ast.unparse(node.value), node.attr) for node in searches}
+    for name, value in vars(module).items():
+        for pattern in patterns_in(value):
+            own = [way for way in SEARCHES if (name, way) in called] if isinstance(value, re.Pattern) else ["search"]
+            yield from (Use(f"{module.__name__}.{name}", pattern, way) for way in own or ["fullmatch"])
+    for node in nodes:
+        if isinstance(node, ast.Call):
+            yield from uses_by(node, module)
+
+
+def patterns_in(value: object) -> Iterator[re.Pattern[str]]:
+    if isinstance(value, re.Pattern):
+        yield value
+    elif isinstance(value, tuple):
+        for item in value:
+            yield from patterns_in(item)
+
+
+def uses_by(call: ast.Call, module: ModuleType) -> Iterator[Use]:
+    """Yield what a call spells out: `re.sub("…", …)`, `Field(pattern="…")`."""
+    place = f"{module.__name__}:{call.lineno}"
+    function = ast.unparse(call.func) if getattr(call.func, "attr", "") in (*SEARCHES, "fullmatch") else ""
+    if function in OF_RE and isinstance(call.args[0], ast.Constant):
+        yield Use(place, re.compile(str(call.args[0].value)), function.removeprefix("re."))
+    for keyword in call.keywords:
+        if keyword.arg == "pattern":
+            value = eval(compile(ast.Expression(keyword.value), place, "eval"), vars(module))
+            yield Use(place, re.compile(value), "search")
+
+
+USES = list({(use.pattern, use.way): use for module in modules() for use in uses_in(module)}.values())
+
+
+def test_the_patterns_of_the_code_are_found() -> None:
+    places = {use.place.partition(":")[0] for use in USES}
+
+    assert {
+        "warrener.scheduling.alerts._STEERING",
+        "warrener.scheduling.alerts._SECRETS",
+        "warrener.messages.base",
+        "warrener.workflow.importers.base",
+    } <= places
+    assert len(USES) > 40
+
+
+@pytest.mark.parametrize("use", USES, ids=lambda use: f"{use.place}-{use.way}")
+def test_four_times_the_text_takes_at_most_six_times_as_long(use: Use) -> None:
+    assert not [piece for piece in PIECES if grows(use, piece)]
+
+
+def test_no_group_keeps_what_it_took() -> None:
+    """Python before 3.11.5, such as Debian 12's, matches these wrongly."""
+    assert not [use.place for use in USES if re.search(r"\)([*+?]|\{[0-9,]+\})\+|\(\?>", str(use.pattern.pattern))]
+
+
+def grows(use: Use, piece: str) -> bool:
+    texts = {length: piece * (length // len(piece)) + END for length in (SHORT, LONG)}
+    return grows_too_fast(lambda length: use.look_through(texts[length]), SHORT, LONG)

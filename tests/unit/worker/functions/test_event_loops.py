@@ -1,0 +1,189 @@
+"""Coroutine functions run on loops of their own, and one that blocks its loop delays the others for a time only."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.waiting import until
+from tests.support.worker_harness import Life, Owner
+from warrener.core.errors import Cause, TaskFailed
+from warrener.core.ids import BootId
+from warrener.core.kinds import Kind
+from warrener.fs.site import Site
+from warrener.worker.executor import Assignment
+from warrener.worker.functions import event_loops
+from warrener.worker.functions.event_loops import CallLoops
+from warrener.worker.functions.thread_pool import CallThreads
+from warrener.worker.functions.worker import CallPerformer, Worker
+
+
+def an_assignment(name: str) -> Assignment:
+    order = Owner().make(kind=Kind.CALL, body={"function": name})
+    return Assignment(order, Site("s", Path()), "0" * 32, BootId("b"), None, lambda *_: None)
+
+
+class Blocking:
+    """Loops, and a gate that a function can wait for without giving way to anybody."""
+
+    def __init__(self) -> None:
+        self.blamed: list[str] = []
+        self.loops = CallLoops(lambda blocker: self.blamed.append(blocker.order.body["function"]))
+        self.gate, self.blocked = threading.Event(), threading.Event()
+
+    async def block(self) -> str:
+        self.blocked.set()
+        assert self.gate.wait(60)
+        return "late"
+
+    async def run(self, name: str, what: Any) -> Any:
+        return await self.loops.run(an_assignment(name), what)
+
+
+@pytest.fixture
+def blocking(monkeypatch: pytest.MonkeyPatch) -> Iterator[Blocking]:
+    monkeypatch.setattr(event_loops, "LOOK_S", 0.02)
+    blocking = Blocking()
+    yield blocking
+    blocking.gate.set()
+    blocking.loops.close()
+
+
+async def test_what_comes_while_a_loop_is_blocked_runs_on_another(blocking: Blocking) -> None:
+    async def quick() -> int:
+        return threading.get_ident()
+
+    shared = await blocking.run("quick", quick)
+    assert shared != threading.get_ident()
+    blocker = asyncio.create_task(blocking.run("blocks", blocking.block))
+    await asyncio.to_thread(blocking.blocked.wait, 60)
+    assert await blocking.run("quick", quick) != shared
+    assert blocking.blamed == ["blocks"]
+    blocking.gate.set()
+    assert await blocker == "late"
+
+
+async def test_what_waits_on_a_loop_that_stays_blocked_is_lost_and_the_blocker_is_named(blocking: Blocking) -> None:
+    waits = asyncio.Event()
+
+    async def wait() -> None:
+        waits.set()
+        await asyncio.Event().wait()
+
+    waiting = asyncio.create_task(blocking.run("waits", wait))
+    await until(waits.is_set)
+    blocker = asyncio.create_task(blocking.run("blocks", blocking.block))
+    with pytest.raises(TaskFailed, match="blocked by blocks") as caught:
+        await waiting
+    assert caught.value.cause is Cause.LOST
+    blocking.gate.set()
+    assert await blocker == "late"
+
+
+async def test_a_loop_that_answers_before_the_look_is_over_is_not_blocked(monkeypatch: pytest.MonkeyPatch) -> None:
+    loop = event_loops._Loop()
+    await until(loop._loop.is_running)
+    with monkeypatch.context() as patch:  # as if its thread got its turn at that very moment
+        patch.setattr(loop._loop, "call_soon_threadsafe", lambda answer: answer())
+        for _ in range(event_loops.GIVEN_UP):
+            loop.look()
+    is_blocked = loop.is_blocked
+    loop.close()
+    assert not is_blocked
+
+
+async def test_a_call_that_is_cancelled_can_clean_up(blocking: Blocking) -> None:
+    begun, cleaned = threading.Event(), threading.Event()
+
+    async def careful() -> None:
+        begun.set()
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.sleep(0.01)
+            cleaned.set()
+
+    task = asyncio.create_task(blocking.run("careful", careful))
+    await asyncio.to_thread(begun.wait, 60)
+    task.cancel()
+    await asyncio.wait([task])
+    assert cleaned.is_set()
+    assert task.cancelled()
+
+
+async def test_a_call_that_swallows_its_cancellation_is_ended_for_the_worker_and_told_when_it_returns(
+    blocking: Blocking, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(event_loops, "BLOCKED", 1_000_000)  # however slow this machine is, the loop turns
+    begun, over = threading.Event(), threading.Event()
+
+    async def stubborn() -> None:
+        begun.set()
+        while not over.is_set():
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(0.01)
+
+    assignment = an_assignment("stubborn")
+    call = asyncio.create_task(blocking.loops.run(assignment, stubborn))
+    await asyncio.to_thread(begun.wait, 60)
+    call.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await asyncio.wait_for(call, 10)
+    assert assignment.runs_on is not None
+    over.set()
+    await asyncio.wait_for(asyncio.wrap_future(assignment.runs_on), 10)
+
+
+async def test_the_time_that_a_call_waited_for_others_on_its_loop_is_not_its_own(
+    blocking: Blocking, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    now_s = 100.0
+    monkeypatch.setattr(event_loops, "perf_counter", lambda: now_s)
+
+    async def work(seconds: float) -> None:
+        nonlocal now_s
+        now_s += seconds
+
+    assignments = [an_assignment(name) for name in "abc"]
+    async with asyncio.TaskGroup() as group:
+        for seconds, assignment in enumerate(assignments, 1):
+            group.create_task(blocking.loops.run(assignment, partial(work, seconds)))
+    assert [assignment.took_s for assignment in assignments] == [1, 2, 3]
+
+
+async def test_a_function_that_blocked_its_loop_is_told_so_when_it_fails(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(event_loops, "LOOK_S", 0.02)
+    worker, threads, gate = Worker("app"), CallThreads(1), threading.Event()
+
+    @worker.function
+    async def blocks() -> None:
+        assert gate.wait(60)
+        raise ValueError("no")
+
+    owner, performer = Owner(), CallPerformer(worker, threads)
+    await owner.listen()
+    async with Life(owner, performer, Site("s", tmp_path)):
+        said = []
+        for n in range(2):
+            order = owner.make(n, kind=Kind.CALL, app="app", body={"function": "app.blocks"})
+            await owner.order(order, lane="call.app", claim=False)
+            await until(lambda: performer._blocking)
+            gate.set()
+            said.append((await owner.report()).message.partition("\n")[0])
+    performer.close()
+    threads.shutdown()
+    await owner.close()
+    advice = "it should await its long steps, or be a plain `def`"
+    assert said == [
+        f"ValueError: no; app.blocks blocks its event loop; {advice}",
+        f"ValueError: no; app.blocks has blocked its event loop before, so each call has one of its own; {advice}",
+    ]

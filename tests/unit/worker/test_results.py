@@ -1,0 +1,136 @@
+"""Endings travel, whatever came out."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from tests.support.worker_harness import Owner
+from warrener.core.errors import Cause, TaskFailed
+from warrener.messages.base import decode, encode
+from warrener.messages.reports import Outcome, Reports
+from warrener.messages.usage import Asked, Progress, Used
+from warrener.worker.results import MAX_MESSAGE, Ending, failed_by, measured, succeeded, with_exits
+
+
+def travelled(ending: Ending) -> Any:
+    """Send an ending as the scheduler will receive it."""
+    report = ending.report(Owner().make().ref, "0" * 32)
+    raw = encode(Reports(worker="w1", boot="b", reports=[report]))  # type: ignore[arg-type]
+    assert len(raw) <= ending.bytes + 200
+    return decode(Reports.KIND, raw, Reports).reports[0]
+
+
+def test_the_part_that_failed_is_the_cause_of_the_report() -> None:
+    report = travelled(failed_by(TaskFailed(Cause.AFTER, "no", exit_code=4), 1.0))
+    assert (report.cause, report.exit_code) == (Cause.AFTER, 4)
+
+
+def test_the_exits_of_the_parts_are_told_in_any_case() -> None:
+    failed = failed_by(TaskFailed(Cause.EXIT, "it exited\nlast line", exit_code=3), 1.0)
+    assert travelled(with_exits(succeeded(1, 1.0), "main exit 3")).message == "main exit 3"
+    assert travelled(with_exits(failed, "main exit 3")).message == "it exited; main exit 3\nlast line"
+
+
+def nested(depth: int) -> Any:
+    value: Any = []
+    for _ in range(depth):
+        value = [value]
+    return value
+
+
+json_values = st.recursive(
+    st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False, allow_infinity=False) | st.text(),
+    lambda inner: st.lists(inner, max_size=4) | st.dictionaries(st.text(), inner, max_size=4),
+    max_leaves=20,
+)
+
+
+@given(json_values)
+def test_every_json_output_arrives_as_it_was(value: Any) -> None:
+    report = travelled(succeeded(value, 1.0))
+    assert report.outcome is Outcome.SUCCEEDED
+    assert report.output == value
+
+
+@pytest.mark.parametrize(
+    "value",
+    [object(), {1, 2}, float("inf"), "\ud800", {("a",): 1}, nested(150), nested(10_000), b"bytes", [10**5000]],
+    ids=lambda value: type(value).__name__,
+)
+def test_an_output_that_is_not_json_fails_with_a_sentence(value: Any) -> None:
+    report = travelled(succeeded(value, 1.0))
+    if value == nested(150):
+        assert report.output == value
+        return
+    assert (report.outcome, report.cause) == (Outcome.FAILED, Cause.ERROR)
+    assert "not JSON" in report.message
+
+
+@pytest.mark.parametrize("value", [{1: "a", "1": "b"}, [{"x": {None: 1, "null": 2}}], {True: 1, "true": 2}])
+def test_no_value_is_lost_to_keys_that_json_writes_alike(value: Any) -> None:
+    report = travelled(succeeded(value, 1.0))
+    assert (report.outcome, report.cause) == (Outcome.FAILED, Cause.ERROR)
+    assert "two keys that are one in JSON" in report.message
+
+
+def test_other_keys_arrive_as_text() -> None:
+    assert travelled(succeeded({1: "a", None: "b"}, 0)).output == {"1": "a", "null": "b"}
+
+
+def test_tuples_arrive_as_lists() -> None:
+    assert travelled(succeeded((1, (2, 3)), 0)).output == [1, [2, 3]]
+
+
+@given(st.text(st.characters(codec=None), max_size=50).map(lambda text: text * 500))
+def test_every_message_arrives_cleaned_and_cut(text: str) -> None:
+    report = travelled(failed_by(TaskFailed(Cause.ENV, text, exit_code=2), 1.0))
+    assert (report.cause, report.exit_code) == (Cause.ENV, 2)
+    assert len(report.message) <= MAX_MESSAGE
+    assert "\0" not in report.message
+
+
+def test_a_deep_traceback_is_cut_to_its_end() -> None:
+    def deep(n: int) -> None:
+        if n == 0:
+            raise ValueError("x" * 100_000)
+        deep(n - 1)
+
+    with pytest.raises(ValueError) as caught:
+        deep(200)
+    report = travelled(failed_by(caught.value, 1.0))
+    assert report.message.startswith("ValueError: xxx")
+    assert "raise ValueError" in report.message
+    assert len(report.message) <= MAX_MESSAGE
+
+
+def test_a_traceback_begins_with_the_function_and_names_what_it_came_from() -> None:
+    def thumbnail() -> None:
+        try:
+            {}["size"]
+        except KeyError as error:
+            raise ValueError("no size") from error
+
+    with pytest.raises(ValueError) as caught:
+        thumbnail()
+    first, second, where, *_ = failed_by(caught.value, 1.0).message.splitlines()
+    assert (first, second) == ("ValueError: no size", "caused by KeyError: 'size'")
+    assert where.strip().startswith("File ")
+    assert "^^^" not in failed_by(caught.value, 1.0).message
+
+
+def test_what_was_used_travels_with_the_ending() -> None:
+    asked = Asked(cpus=0.1, memory_bytes=2**50, gpus=9, disk_bytes=2**50)
+    used = Used(memory_bytes=2**62, cpu_s=1e8 / 3, read_bytes=2**62, written_bytes=2**62, asked=asked)
+    progress = Progress(share=1 / 3, words="\U0001f407" * 100, left_s=1 / 3)
+    report = travelled(measured(succeeded(None, 1.0), used, progress))
+    assert (report.used, report.progress) == (used, progress)
+
+
+@pytest.mark.parametrize(("code", "told"), [(-9, -9), (2**40, None), ("1", None)])
+def test_an_exit_code_that_cannot_be_is_left_out(code: Any, told: int | None) -> None:
+    report = travelled(failed_by(TaskFailed(Cause.EXIT, "it failed", exit_code=code), 1.0))
+    assert report.exit_code == told

@@ -1,0 +1,40 @@
+"""An expression of Oozie has the same value once it is one of ours."""
+
+from __future__ import annotations
+
+import pytest
+
+from warrener.workflow.importers.oozie.expressions import Names, Untranslatable, as_condition
+from warrener.workflow.templates.compiler import truth
+from warrener.workflow.templates.filters import Budget, Effort
+
+NAMES = Names(lambda name: f"params.{name}", lambda node, key: f"tasks.{node}.output.{key}")
+KNOWN = {"params": {"n": "10", "yes": "TRUE", "nil": "", "half": "ue"}, "tasks": {"a": {"output": {"k": " v "}}}}
+
+
+@pytest.mark.parametrize(
+    ("written", "holds"),
+    [
+        ("${n gt 9}", True), ("${n gt '9'}", False), ("${1 + n * 2 eq 21}", True), ("${(1 + n) * 2 eq 21}", False),
+        ("${-n lt 0}", True), ("${n * KB eq 10240}", True), ("${not yes}", False), ("${yes eq true}", True),
+        ("${empty nil and empty n}", False), ("${true or false and false}", True), ("${n lt 5 ? true : false}", False),
+        ("${concat(n, nil) eq wf:conf('n')}", True), ("${trim(wf:actionData('a')['k']) eq 'v'}", True),
+        ("tr${half}", True), ("True", True), ("yes", False),
+    ],
+)  # fmt: skip
+def test_a_condition_holds_as_it_does_in_oozie(written: str, holds: bool) -> None:
+    assert truth(as_condition(written, NAMES), KNOWN, Budget(Effort())) is holds
+
+
+@pytest.mark.parametrize(
+    ("written", "says"),
+    [
+        ("${n", "has no end"), ("${n n}", "does not belong"), ("${(n}", "lacks a '\\)'"), ("${n + )}", "lacks a value"),
+        ("${n # 1}", "cannot be read"), ("${fs:exists(n)}", "only Oozie knows"), ("${" + "9" * 99 + "}", "too long"),
+        ("${" + "(" * 99 + "}", "levels deep"), ("${" + "!" * 99 + "n}", "levels deep"),
+    ],
+    ids=lambda text: text[:12],
+)  # fmt: skip
+def test_an_expression_that_cannot_be_carried_over_says_why(written: str, says: str) -> None:
+    with pytest.raises(Untranslatable, match=says):
+        as_condition(written, NAMES)

@@ -1,0 +1,110 @@
+"""Every workflow of Oozie that is kept here comes over whole, and ends as it does there."""
+
+from __future__ import annotations
+
+from itertools import combinations
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+
+from tests.support.oozie_reference import Walk, ran, run_imported, succeeded
+from tests.support.scheduler_harness import Rig
+from warrener.core.errors import InvalidWorkflow
+from warrener.fs.confined import Folder
+from warrener.workflow.importers.base import Answer, Imported
+from warrener.workflow.importers.oozie.importer import import_oozie
+from warrener.workflow.planning.definition import Definition
+
+FILES = Path(__file__).parent / "oozie"
+ADVANCED = "oozie-to-airflow/advancedflow-workflow.xml"
+DECISIONS = "hue/test-decision-complex.xml"
+HANDLER = "apache/tests/wf-multiple-error-parent.xml"
+MOST_RUNS = 12
+
+
+def imported(name: str) -> Imported:
+    file = FILES / name
+    return import_oozie(file.name, Folder(file.parent))
+
+
+def tasks(name: str) -> dict[str, Any]:
+    return dict(imported(name).definition["tasks"])
+
+
+@pytest.mark.parametrize(
+    ("name", "actions", "transitions", "edges"),
+    [
+        ("apache/demo/workflow.xml", 5, 16, 5),
+        ("apache/tests/graph-workflow-decision-fork-join.xml", 3, 13, 0),
+        (HANDLER, 5, 14, 6),
+        ("apache/tests/rerun-wf-fork.xml", 4, 12, 3),
+        (ADVANCED, 15, 31, 17),
+        (DECISIONS, 5, 20, 2),
+        ("apache/aggregator/workflow.xml", 1, 3, 0),
+        ("apache/sla/workflow.xml", 1, 3, 0),
+    ],
+)
+def test_actions_transitions_and_edges_are_all_there(name: str, actions: int, transitions: int, edges: int) -> None:
+    found = imported(name)
+    assert found.counts == {"actions": actions, "transitions": transitions, "edges": edges}
+    Definition.parse(found.definition)
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "apache/tests/graph-workflow-decision-fork-join.xml", HANDLER, "apache/tests/rerun-wf-fork.xml", ADVANCED,
+        DECISIONS, "apache/aggregator/workflow.xml", "apache/sla/workflow.xml",
+    ],
+)  # fmt: skip
+def test_runs_end_as_in_oozie_whatever_fails(name: str) -> None:
+    found = imported(name)
+    actions = [task for task in found.definition["tasks"] if f'<action name="{task}"' in (FILES / name).read_text()]
+    tables = [frozenset(some) for n in range(len(actions) + 1) for some in combinations(actions, n)]
+    params = dict.fromkeys(found.definition["params"], "x")
+    for failing in Random(name).sample(tables, min(MOST_RUNS, len(tables))):
+        walk = Walk((FILES / name).read_text(), failing)
+        rig = Rig()
+        run = run_imported(rig, found.definition, failing, params)
+        assert succeeded(rig, run) is not walk.killed, failing
+        if not walk.killed:
+            assert ran(rig, run) & {*actions} == walk.ran, failing
+        rig.check()
+
+
+def test_all_errors_of_a_file_are_told_with_their_lines() -> None:
+    with pytest.raises(InvalidWorkflow) as caught:
+        imported("apache/tests/wf-loop1-invalid.xml")
+    assert caught.value.problems == (
+        "wf-loop1-invalid.xml:24: there is no node 'd'",
+        "wf-loop1-invalid.xml:23: leads in a circle: a → c → a; Oozie knows no loops",
+    )
+
+
+def test_a_decision_that_looks_into_hadoop_is_named_and_fails_instead_of_choosing() -> None:
+    found = imported("apache/demo/workflow.xml")
+    lost = {verdict.line.number: verdict.reasons[0] for verdict in found.verdicts if verdict.answer is Answer.NO}
+    assert lost == {
+        95: "no command starts a map-reduce job that is made of properties; write the one of its program",
+        143: "only Oozie knows fs:exists(); the switch fails if it comes to this case",
+    }
+    switch = found.definition["tasks"]["decision-node"]["switch"]
+    assert switch == {"cases": {"'only Oozie knows fs:exists()' | int": "hdfs-node"}, "default": "end"}
+
+
+def test_nodes_that_nothing_reaches_are_left_out_with_a_note() -> None:
+    found = imported(ADVANCED)
+    left = [verdict.line.number for verdict in found.verdicts if "no way leads here" in str(verdict)]
+    assert left == [136, 145, 154]
+    assert not [name for name in found.definition["tasks"] if name.startswith("task5")]
+
+
+def test_several_ways_without_a_join_start_a_node_once() -> None:
+    found = tasks(ADVANCED)
+    either = {"needs": [{"task": "task2-1-node", "on": "failed"}, "task2-2-node"], "join": "any", "recovers": True}
+    assert {name: found["task2-3-node"][name] for name in either} == either
+    assert found["task3-3-node"]["needs"] == [
+        {"task": "task3-1-node", "on": "failed"}, {"task": "task3-2-node", "on": "done"},
+    ]  # fmt: skip

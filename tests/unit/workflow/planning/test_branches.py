@@ -1,0 +1,117 @@
+"""Branches of a workflow: what is refused when it is checked, and what is decided when its needs have ended."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from warrener.core.errors import InvalidWorkflow, TaskFailed
+from warrener.workflow.planning.definition import Definition
+from warrener.workflow.planning.plan import Plan, RunFacts
+from warrener.workflow.planning.unresolved_spec import chosen_case, is_wanted
+from warrener.workflow.templates.filters import Effort
+
+CALL = {"call": {"function": "x.y"}}
+SWITCH = {"switch": {"on": "params.n", "cases": {"1": "one", "2": "two"}, "default": "many"}}
+
+
+def plan(tasks: dict[str, Any], **params: Any) -> Plan:
+    return Definition.parse({"workflow": "w", "params": {"n": 1, "items": []}, "tasks": tasks}).plan(
+        params, run=RunFacts("0123456789abcdef", "ana")
+    )
+
+
+def problems(**tasks: Any) -> str:
+    with pytest.raises(InvalidWorkflow) as caught:
+        plan(tasks)
+    return "\n".join(caught.value.problems)
+
+
+@pytest.mark.parametrize(
+    ("tasks", "says"),
+    [
+        (
+            {"a": CALL, "b": {**CALL, "needs": [{"task": "a", "on": "fail"}]}},
+            "tasks.b.needs[0].on: expected 'succeeded'",
+        ),
+        (
+            {"a": CALL, "b": {**CALL, "needs": [{"task": "a", "case": "x"}]}},
+            "'a' has no cases, because it is no switch",
+        ),
+        (
+            {"s": SWITCH, "b": {**CALL, "needs": [{"task": "s", "case": "tow"}]}},
+            "has no case 'tow'; did you mean 'two'?",
+        ),
+        ({"a": CALL, "b": {**CALL, "needs": ["a", {"task": "a", "on": "failed"}]}}, "'a' stands here twice"),
+        ({"a": CALL, "b": {**CALL, "needs": [7]}}, "tasks.b.needs[0]: expected a task's name, or {task: …, on: …}"),
+        ({"a": CALL, "b": {**CALL, "needs": [{"task": "a", "added": True}]}}, "unknown field 'added'"),
+        ({"a": CALL, "b": {**CALL, "needs": ["a"], "recovers": True}}, "tasks.b: recovers: it follows no failure"),
+        ({"a": {**CALL, "when": "params.items"}}, "tasks.a.when: expected true or false, got a list"),
+        ({"a": {**CALL, "when": "params.n > 1 }} or {{ 2"}}, "expected one expression"),
+        ({"a": {**CALL, "when": "params.m"}}, "tasks.a.when: params.m: the workflow has no such parameter"),
+        ({"a": CALL, "b": {**CALL, "when": "tasks.a.state == 'failed'"}}, "tasks.a.state: add 'a' to needs"),
+        ({"s": {"switch": {"cases": {}}}}, "tasks.s.switch.cases: "),
+        ({"s": {"switch": {"on": "params.n", "cases": {"1": "a,b"}}}}, "tasks.s.switch.cases.1: "),
+    ],
+)
+def test_what_cannot_be_meant_is_refused_with_its_place(tasks: dict[str, Any], says: str) -> None:
+    assert says in problems(**tasks)
+
+
+def test_a_join_of_branches_that_exclude_one_another_is_refused() -> None:
+    one, two = ({**CALL, "needs": [{"task": "s", "case": case}]} for case in ("one", "two"))
+    tasks: dict[str, Any] = {"s": SWITCH, "one": one, "two": two, "then": {**CALL, "needs": ["two"]}}
+    says = problems(**tasks, after={**CALL, "needs": ["one", "then"]})
+    assert "tasks.after: it would always be skipped: of 'one' and 'then' one at most goes on, as 's' decides" in says
+    plan({**tasks, "after": {**CALL, "needs": ["one", "then"], "join": "none_failed"}})
+    plan({**tasks, "after": {**CALL, "needs": ["s", "then"]}})
+
+
+def test_a_join_of_a_failure_and_its_opposite_is_refused() -> None:
+    tasks = {"a": CALL, "b": {**CALL, "needs": ["a"]}, "mend": {**CALL, "needs": [{"task": "a", "on": "failed"}]}}
+    assert "as 'a' decides" in problems(**tasks, c={**CALL, "needs": ["b", "mend"]})
+    plan({**tasks, "c": {**CALL, "needs": ["b", "mend"], "join": "any"}})
+
+
+def test_a_condition_that_holds_at_submission_costs_nothing_later() -> None:
+    first = {
+        "call": {"function": "x.y", "args": {"first": "{{ params.items[0] }}"}},
+        "when": "params.items | length > 0",
+    }
+    assert not plan({"a": first}, items=[7]).tasks[0].templated
+    packed = plan({"a": first}, items=[]).tasks[0]  # what the condition guards is not computed
+    assert packed.templated
+    assert not is_wanted(packed.section, {}, work=Effort())
+
+
+def test_a_condition_that_cannot_be_computed_fails_and_skips_nothing() -> None:
+    task = {**CALL, "needs": ["a"], "when": "tasks.a.output.n > 0"}
+    packed = plan({"a": CALL, "b": task}).tasks[1].section
+    assert is_wanted(packed, {"a": {"state": "succeeded", "output": {"n": 1}}}, work=Effort())
+    for end in ({"state": "succeeded", "output": {}}, {"state": "skipped"}):
+        with pytest.raises(TaskFailed, match="task 'b', when: "):
+            is_wanted(packed, {"a": end}, work=Effort())
+
+
+@pytest.mark.parametrize(("n", "case"), [(1, "one"), (2, "two"), (3, "many"), ("2", "two"), (2.0, "many")])
+def test_a_switch_looks_its_value_up(n: Any, case: str) -> None:
+    switch = {"switch": {**SWITCH["switch"], "on": "params.items[0]"}}
+    assert chosen_case(plan({"s": switch}, items=[n]).tasks[0].section, {}, work=Effort()) == case
+
+
+def test_a_switch_without_a_value_takes_the_first_case_that_holds() -> None:
+    cases = {"params.n > 10": "large", "params.n > 5": "middle"}
+    for n, case in [(11, "large"), (6, "middle")]:
+        assert chosen_case(plan({"s": {"switch": {"cases": cases}}}, n=n).tasks[0].section, {}, work=Effort()) == case
+    with pytest.raises(TaskFailed, match="task 's': no case holds, and it has no default"):
+        chosen_case(plan({"s": {"switch": {"cases": cases}}}, n=1).tasks[0].section, {}, work=Effort())
+
+
+def test_the_order_of_conditions_belongs_to_a_definition() -> None:
+    cases = {"params.n > 10": "large", "params.n > 5": "middle"}
+    one, other = (
+        Definition.parse({"workflow": "w", "params": {"n": 1}, "tasks": {"s": {"switch": {"cases": dict(order)}}}})
+        for order in (cases.items(), reversed(cases.items()))
+    )
+    assert one.digest != other.digest

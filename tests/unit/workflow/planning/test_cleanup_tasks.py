@@ -1,0 +1,60 @@
+"""Cleanup tasks: the edges that follow from the graph, and what is refused."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from warrener.core.errors import InvalidWorkflow
+from warrener.workflow.planning.definition import Definition
+from warrener.workflow.planning.plan import RunFacts
+
+CALL = {"call": {"function": "demo.f"}}
+
+
+def edges(tasks: dict[str, Any], **top: Any) -> dict[str, dict[str, str]]:
+    plan = Definition.parse({"workflow": "w", "tasks": tasks, **top}).plan({}, run=RunFacts("r", "me"))
+    names = [task.name for task in plan.tasks]
+    return {task.name: {names[n]: task.conditions.get(n, "succeeded") for n in task.needs} for task in plan.tasks}
+
+
+def test_a_clean_up_waits_for_all_that_need_its_task() -> None:
+    tasks = {
+        "make": CALL,
+        "use": {**CALL, "needs": ["make"]},
+        "later": {**CALL, "needs": ["use"]},
+        "other": CALL,
+        "drop": {**CALL, "cleanup": {"of": "make"}},
+    }
+    assert edges(tasks)["drop"] == {"make": "began", "use": "over"}
+
+
+@pytest.mark.parametrize(
+    ("tasks", "says"),
+    [
+        ({"b": {"cleanup": {"of": "c"}}}, "tasks.b.cleanup.of: there is no task 'c'"),
+        ({"b": {"cleanup": {"of": "a"}, "needs": ["a"]}}, "can need no other task"),
+        ({"b": {"cleanup": {"of": "a"}}, "c": {"needs": ["b"]}}, "tasks.c: it needs 'b', which belongs to the end"),
+        ({"b": {"cleanup": {"of": "a"}}, "c": {"cleanup": {"of": "b"}}}, "'b' belongs to the end of the run itself"),
+        ({"b": {"cleanup": {"of": "b"}}}, "'b' belongs to the end"),
+    ],
+)
+def test_what_cannot_be_is_named(tasks: dict[str, Any], says: str) -> None:
+    with pytest.raises(InvalidWorkflow) as told:
+        Definition.parse(
+            {"workflow": "w", "tasks": {"a": CALL, **{name: {**CALL, **one} for name, one in tasks.items()}}}
+        )
+    assert says in str(told.value)
+
+
+def test_few_tasks_that_would_wait_for_very_many_ends_are_refused() -> None:
+    used = {"make": CALL} | {f"use{n}": {**CALL, "needs": ["make"]} for n in range(500)}
+    dropped = {f"drop{n}": {**CALL, "cleanup": {"of": "make"}} for n in range(500)}
+    with pytest.raises(InvalidWorkflow, match="tasks: the cleanup tasks have 250,000 dependencies"):
+        Definition.parse({"workflow": "w", "tasks": used | dropped})
+
+
+def test_a_cleanup_task_cannot_be_in_finally() -> None:
+    with pytest.raises(InvalidWorkflow, match="both a cleanup task and a task of finally"):
+        edges({"a": CALL, "b": {**CALL, "cleanup": {"of": "a"}}}, **{"finally": ["b"]})

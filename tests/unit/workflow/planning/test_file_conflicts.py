@@ -1,0 +1,152 @@
+"""Jobs that name the same files: what would be chance is refused, and nothing else."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Any
+
+import pytest
+
+from tests.support.complexity import grows_too_fast
+from warrener.core.errors import InvalidWorkflow
+from warrener.workflow.planning import file_conflicts
+from warrener.workflow.planning.definition import Definition
+
+
+def job(inputs: list[str] | None = None, outputs: list[str] | None = None, **fields: Any) -> dict[str, Any]:
+    return {"job": {"argv": ["true"], "inputs": inputs or [], "outputs": outputs or []}, **fields}
+
+
+def problems(tasks: dict[str, Any], **top: Any) -> list[str]:
+    try:
+        Definition.parse({"workflow": "w", "params": {"p": "x"}, "tasks": tasks, **top})
+    except InvalidWorkflow as error:
+        return list(error.problems)
+    return []
+
+
+def writes(*outputs: str, **fields: Any) -> dict[str, Any]:
+    return job(outputs=list(outputs), **fields)
+
+
+@pytest.mark.parametrize(("one", "other"), [
+    ("done", "done"), ("done", "./done"), ("done", "done/x"), ("done/x/*.png", "done"), ("*.png", "*.png"),
+    ("{{ params.p }}", "{{ params.p }}"), ("d/{{ params.p }}", "./d//{{ params.p }}"), ("d", "d/{{ params.p }}"),
+])  # fmt: skip
+def test_two_tasks_that_may_write_the_same_at_the_same_time_are_refused(one: str, other: str) -> None:
+    (says,) = problems({"a": writes(one), "b": writes(other)})
+    assert "may write" in says
+    assert "at the same time: let one of the two need the other" in says
+
+
+@pytest.mark.parametrize("given", ["data", "data/x", "."])
+def test_an_input_that_another_task_may_write_meanwhile_is_refused(given: str) -> None:
+    if given == ".":
+        assert problems({"a": job([given])})
+        return
+    assert problems({"a": writes("data"), "b": job([given])}) == [
+        f"tasks.b.job.inputs: {given}: 'a' may write data at the same time: let one of the two need the other"
+    ]
+
+
+def test_what_is_in_order_may_have_the_same_files() -> None:
+    between = {"a": writes("x"), "b": {"needs": ["a"], "job": {"argv": ["true"]}}}
+    assert not problems({**between, "c": job(["x"], ["x"], needs=["b"]), "d": job(["x"], needs=["c"])})
+    assert not problems({"a": writes("x"), "last": writes("x")}, **{"finally": ["last"]})
+
+
+def test_of_tasks_of_which_one_runs_both_may_write_the_same() -> None:
+    switch = {"switch": {"on": "params.p", "cases": {"x": "left"}, "default": "right"}}
+    ways = {way: writes("x", needs=[{"task": "fork", "case": way}]) for way in ("left", "right")}
+    assert not problems({"fork": switch, **ways})
+    assert problems({"fork": switch, **ways, "always": writes("x", needs=["fork"])})
+    assert not problems({"a": writes("x", when="params.p == 'x'"), "b": writes("x", when="params.p != 'x'")})
+
+
+def test_tasks_that_take_turns_may_write_the_same() -> None:
+    tasks = {name: job(["sum"], ["sum"], group="one") for name in "ab"}
+    assert not problems(tasks, groups={"one": {"max": 1}})
+    assert problems(tasks, groups={"one": {"max": 2}})
+    assert not problems({name: writes("x") for name in "ab"}, max_parallel=1)
+
+
+def test_items_of_a_map_have_outputs_of_their_own() -> None:
+    (says,) = problems({"a": writes("x", for_each=[1, 2])})
+    assert "each item would write x: let the name tell them apart, as {{ item }} does" in says
+    assert not problems({"a": writes("x-{{ item }}", for_each=[1, 2])})
+    assert not problems({"a": writes("x", for_each=[1])})
+    assert not problems({"a": writes("x", for_each={"over": [1, 2], "max_parallel": 1})})
+    chain = {"a": writes("a-{{ n }}", for_each={"over": [1, 2], "as": "n"})}
+    assert not problems({**chain, "b": writes("b-{{ n }}", needs=[{"task": "a", "each": True}])})
+    assert "{{ n }}" in problems({**chain, "b": writes("b", needs=[{"task": "a", "each": True}])})[0]
+
+
+def test_a_large_workflow_is_examined_in_time() -> None:
+    chain = {f"t{n}": writes("x", needs=[f"t{n - 1}"] if n else []) for n in range(3_000)}
+    assert not problems(chain)
+
+
+def test_a_file_that_thousands_of_tasks_read_is_not_compared_with_itself() -> None:
+    def compare(number: int) -> None:
+        deque(
+            file_conflicts._pairs([file_conflicts._File(n, "config/all", is_output=False) for n in range(number)]),
+            maxlen=0,
+        )
+
+    assert not grows_too_fast(compare, 1_000, 4_000)
+
+
+def brings(content: str, name: str = "run.sh", **fields: Any) -> dict[str, Any]:
+    return {"job": {"argv": ["true"], "files": {name: content}}, **fields}
+
+
+@pytest.mark.parametrize("other", [
+    brings("b"), brings("b", "./run.sh"), brings("b", when="params.p == 'x'"), writes("run.sh"),
+    brings("b", needs=["a", "c"], join="any"),
+])  # fmt: skip
+def test_file_that_another_task_may_replace_is_rejected(other: dict[str, Any]) -> None:
+    (says,) = problems({"a": brings("a"), "b": other, "c": job()})
+    assert "'b' writes a different run.sh" in says
+
+
+@pytest.mark.parametrize("other", [
+    brings("a"), brings("b", "other.sh"), brings("b", needs=["c"]),
+    {"job": {"argv": ["true"], "files": {"run.sh": "b"}, "outputs": ["x"]}},
+])  # fmt: skip
+def test_files_that_cannot_conflict_are_accepted(other: dict[str, Any]) -> None:
+    assert not problems({"a": brings("a"), "b": other, "c": job(needs=["a"])})
+
+
+def test_conflicting_files_are_rejected_when_the_analysis_gives_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(file_conflicts, "_MOST_WORK", 0)
+    assert problems({"a": brings("a"), "b": brings("b")})
+
+
+def test_two_spellings_of_one_file_in_a_job_are_rejected() -> None:
+    (says,) = problems({"a": {"job": {"argv": ["true"], "files": {"d/x": "1", "./d//x": "2"}}}})
+    assert "are the same file" in says
+
+
+def stages(source: str, to: str, **fields: Any) -> dict[str, Any]:
+    return {"stage": [{"from": source, "to": to}], **fields}
+
+
+@pytest.mark.parametrize("tasks", [
+    {"a": stages("file:///a", "in/x"), "b": stages("file:///b", "./in//x")},
+    {"a": stages("a", "file:///out/x"), "b": stages("b", "file:///out/x")},
+    {"a": stages("file:///{{ item }}", "in/x", for_each=[1, 2])},
+    {"a": stages("{{ item }}.csv", "file:///{{ params.p }}/x", for_each=[1, 2])},
+])  # fmt: skip
+def test_staging_different_files_to_one_path_at_the_same_time_is_rejected(tasks: dict[str, Any]) -> None:
+    (says,) = problems(tasks)
+    assert "give each a name of its own" in says or "each item would write" in says
+
+
+@pytest.mark.parametrize("tasks", [
+    {"a": stages("file:///a", "x"), "b": stages("file:///a", "x")},
+    {"a": stages("file:///a", "x"), "b": stages("file:///b", "x", needs=["a"])},
+    {"a": stages("file:///a/", "in/"), "b": stages("file:///b/", "in/")},
+    {"a": stages("file:///{{ item }}", "{{ item }}.csv", for_each=[1, 2])},
+])  # fmt: skip
+def test_staging_without_a_certain_conflict_is_accepted(tasks: dict[str, Any]) -> None:
+    assert problems(tasks) == []

@@ -1,0 +1,47 @@
+"""Items of maps: what finding them may cost."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from warrener.workflow.planning.map_items import items_of
+from warrener.workflow.templates.filters import Budget, Effort, TemplateProblem
+
+DIGITS = list(range(10))
+
+
+def items(**fields: Any) -> list[Any]:
+    return items_of(
+        {"as": "item", "max_items": 1_000_000, **fields}, {"params": {"long": [1] * 1_000}}, Budget(Effort())
+    )
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"matrix": dict.fromkeys("abcdefg", DIGITS)},
+        {"matrix": dict.fromkeys("abcd", DIGITS), "exclude": [{"a": 77}] * 1_000},
+        {"matrix": dict.fromkeys("abcd", DIGITS), "exclude": [{"a": DIGITS * 1_000}]},
+    ],
+)
+def test_a_few_words_make_no_endless_matrix(fields: dict[str, Any]) -> None:
+    with pytest.raises(TemplateProblem, match="too long to combine"):
+        items(**fields)
+
+
+def test_a_long_text_is_not_repeated_without_end() -> None:
+    with pytest.raises(TemplateProblem, match="may produce at most"):
+        items(matrix={"text": ["x" * 1_000], **dict.fromkeys("abcd", DIGITS)})
+
+
+def test_a_matrix_may_be_large() -> None:
+    assert len(items(matrix=dict.fromkeys("abcd", DIGITS), exclude=[{"a": 1}])) == 9_000
+
+
+def test_all_keys_of_a_map_share_one_bound() -> None:
+    costly = "(params.long == params.long) ~ '-' ~ item"
+    assert len(items(over=DIGITS, key=costly)) == 10
+    with pytest.raises(TemplateProblem, match="may look through"):
+        items(over=list(range(1_000)), key=costly)

@@ -1,0 +1,147 @@
+"""Parameters with rules: their defaults, choices and values all keep them."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from warrener.core.errors import InvalidWorkflow
+from warrener.workflow.loader import read_workflow
+from warrener.workflow.planning.definition import Definition
+from warrener.workflow.planning.plan import RunFacts
+from warrener.workflow.spec.params import MAX_MATCHED, BadPattern, Param, check_pattern, matches, param_problems
+
+RUN = RunFacts("0123456789abcdef", "ana")
+SHOWN = {"t": {"job": {"argv": ["echo"]}}}
+
+
+def parse(spec, tasks=None):
+    return Definition.parse({"workflow": "w", "params": {"x": spec}, "tasks": tasks or SHOWN})
+
+
+def refusal_of(spec, value):
+    with pytest.raises(InvalidWorkflow) as caught:
+        parse(spec).plan({"x": value}, run=RUN)
+    (problem,) = caught.value.problems
+    return problem
+
+
+def definition_refusal(spec, tasks=None):
+    with pytest.raises(InvalidWorkflow) as caught:
+        parse(spec, tasks)
+    (problem,) = caught.value.problems
+    return problem
+
+
+@pytest.mark.parametrize(
+    ("spec", "right", "wrong", "says"),
+    [
+        ({"choices": ["fast", "exact"]}, "fast", "fats", "fast, exact, got the text 'fats'; did you mean 'fast'?"),
+        ({"choices": [1, 2]}, 1, True, "expected one of 1, 2, got true"),
+        ({"choices": [1, 2]}, 2, "2", "expected one of 1, 2, got the text '2'"),
+        ({"choices": list(range(12))}, 11, 12, "expected one of 0, 1, 2, 3, 4, 5, 6, 7, 8, 9 and 2 more, got"),
+        ({"min": 1, "max": 3}, 2.5, 0.5, "must be at least 1, not 0.5"),
+        ({"min": 1, "max": 3}, 3, 4, "must be at most 3, not 4"),
+        ({"min": 1}, 1, "2", "expected a number, got the text '2'"),
+        ({"type": "integer", "min": 1}, 1, 1.5, "expected a whole number"),
+        ({"pattern": "[A-Z]{4}"}, "KSEA", "KSEA; rm", "the text 'KSEA; rm' does not match the pattern [A-Z]{4}"),
+        ({"pattern": "a|b"}, "b", "ab", "does not match"),
+        ({"pattern": r"\w+"}, "a_1", "ä", "does not match"),
+        ({"pattern": "a*"}, "a" * MAX_MATCHED, "a" * (MAX_MATCHED + 1), "a text with a pattern has 10,000 at most"),
+        ({"type": "file"}, "/data/rain.csv", "rain.csv", "expected the whole path of a file on the workers"),
+        ({"type": "file"}, "/data/ä %.csv", "/data/../etc/passwd", "expected the whole path of a file on the workers"),
+        ({"type": "file"}, "/a", "/data/", "expected the whole path of a file on the workers"),
+        ({"type": "file"}, "/a", "/" + "a" * 5000, "a path has 4,096 characters at most"),
+        ({"type": "url"}, "https://example.org/a?b=c", "example.org/a", "expected a URL, as https://host/path"),
+        ({"type": "url"}, "http://[2001:db8::1]:80/", "ftp://example.org/a", "expected a URL"),
+        ({"type": "url"}, "http://h", "file:/etc/passwd", "expected a URL"),
+        ({"type": "url"}, "http://h", "https://h/a b", "expected a URL"),
+        ({"type": "url"}, "http://h", "https://h:99999/", "expected a URL"),
+        ({"type": "url"}, "http://h", "https://ana:pw@h/", "a URL with a user or password is not taken"),
+        ({"type": "secret"}, "secret://token", "hunter2", "expected the name of a secret, as secret://NAME"),
+        ({"type": "secret"}, "secret://a.b-c", "secret://../x", "expected the name of a secret"),
+    ],
+)  # fmt: skip
+def test_a_value_keeps_the_rules_of_its_parameter(spec, right, wrong, says):
+    assert parse(spec).plan({"x": right}, run=RUN).params == {"x": right}
+    assert refusal_of(spec, wrong).startswith("params.x: ")
+    assert says in refusal_of(spec, wrong)
+    assert "params.x.default: " in definition_refusal({**spec, "default": wrong})
+    assert parse({**spec, "default": right}).plan({}, run=RUN).params == {"x": right}
+
+
+def test_a_refusal_never_repeats_a_secret():
+    assert "hunter2" not in refusal_of({"type": "secret"}, "hunter2")
+    assert "hunter2" not in refusal_of({"type": "secret"}, ["hunter2"])
+    assert "1234" not in refusal_of({"type": "secret"}, 1234)
+    assert "hunter2" not in refusal_of({"type": "url"}, "https://ana:hunter2@[host/")
+    assert "hunter2" not in refusal_of({"type": "url"}, "https://ana:hunter2@h/")
+
+
+def test_a_parameter_that_is_not_required_may_be_null():
+    for rule in ({"choices": [1]}, {"min": 1}, {"pattern": "a"}, {"type": "url"}):
+        assert parse({**rule, "required": False}).plan({"x": None}, run=RUN).params == {"x": None}
+
+
+@pytest.mark.parametrize(
+    ("spec", "says"),
+    [
+        ({"min": 3, "max": 1}, "params.x: min (3) is larger than max (1), so no value would do"),
+        ({"type": "string", "min": 3}, "params.x.min: min is for numbers, and this parameter is text"),
+        ({"type": "integer", "pattern": "a"}, "pattern is for text, and this parameter is a whole number"),
+        ({"pattern": "("}, "params.x.pattern: cannot be used: unclosed group"),
+        ({"pattern": "a)|(b"}, "params.x.pattern: cannot be used: unopened group"),
+        ({"pattern": "(?=a)"}, "look-around"),
+        ({"pattern": "(?i)a"}, "write both cases, as in [A-Za-z]"),
+        ({"pattern": r"\p{L}"}, r"classes such as \p{L} are not taken"),
+        ({"pattern": "(a{100}){100}"}, "params: the patterns are too long together: 2,000 signs"),
+        ({"choices": []}, "params.x.choices: must not be empty"),
+        ({"choices": ["a", 1], "type": "string"}, "params.x.choices[1]: expected text, got the number 1"),
+        ({"min": "1"}, "params.x.min: expected a"),
+        ({"min": True}, "params.x.min: expected a"),
+    ],
+)  # fmt: skip
+def test_rules_that_no_value_could_keep_are_refused(spec, says):
+    assert says in definition_refusal(spec)
+
+
+def test_choices_are_read_as_defaults_are():
+    with pytest.raises(InvalidWorkflow, match=r"1\.10 would become 1\.1; put it in quotes"):
+        read_workflow("workflow: w\nparams: {v: {choices: [1.10, 1.11]}}\ntasks: {t: {job: {argv: [a]}}}\n")
+
+
+def test_a_secret_goes_into_the_environment_of_a_job_alone():
+    right = {"t": {"job": {"argv": ["a"], "env": {"KEY": "{{ params.x }}"}}}}
+    (task,) = parse({"type": "secret"}, right).plan({"x": "secret://token"}, run=RUN).tasks
+    assert task.section["secrets"] == {"KEY": "secret://token"}
+    for wrong in (
+        {"argv": ["a", "{{ params.x }}"]},
+        {"argv": ["a"], "env": {"KEY": "Bearer {{ params.x }}"}},
+    ):
+        assert "params.x is a secret, which is read for a job's env alone" in definition_refusal(
+            {"type": "secret"}, {"t": {"job": wrong}}
+        )
+
+
+# ── what others choose ───────────────────────────────────────────────────────────────────────────────────────────
+
+
+@given(st.text(), st.sampled_from(["file", "url", "secret"]))
+def test_every_text_is_taken_or_refused_with_a_sentence(text, kind):
+    problems = param_problems(Param(type=kind), text, ("params", "x"))
+    assert all(problem.says for problem in problems)
+
+
+@given(st.text(alphabet=r"ab(){}[]|*+?.\^$,-19:wdbpPx ", max_size=30))
+def test_every_pattern_is_taken_or_refused_with_a_sentence(pattern):
+    try:
+        check_pattern(pattern)
+    except BadPattern as error:
+        assert str(error)  # noqa: PT017 - most patterns are right
+    else:
+        assert matches(pattern, "a") in (True, False)
+
+
+def test_a_pattern_that_keeps_python_busy_for_ever_is_matched_at_once():
+    assert not matches("(a+)+b", "a" * MAX_MATCHED)

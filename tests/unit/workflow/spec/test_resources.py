@@ -1,0 +1,75 @@
+"""The resources that a job asks for, as people write them."""
+
+from __future__ import annotations
+
+import pytest
+
+from warrener.core.errors import InvalidWorkflow
+from warrener.targets.base import Resources
+from warrener.workflow.planning.definition import Definition
+from warrener.workflow.planning.plan import RunFacts, TaskPlan
+from warrener.workflow.spec.kinds import AskedResources
+
+
+def task(resources, **fields):
+    return {"workflow": "w", "tasks": {"t": {"job": {"argv": ["a"], "resources": resources}, **fields}}}
+
+
+def planned(definition) -> TaskPlan:
+    (one,) = Definition.parse(definition).plan({}, run=RunFacts("0123456789abcdef", "me")).tasks
+    return one
+
+
+def problems(resources, **fields):
+    with pytest.raises(InvalidWorkflow) as wrong:
+        Definition.parse(task(resources, **fields))
+    return wrong.value.problems
+
+
+def test_sizes_are_read_with_their_units():
+    asked = AskedResources.model_validate({"cpus": 1.5, "memory": "4GiB", "gpus": 2, "disk": "10 GB"})
+    assert asked.resources() == Resources(1.5, 4 * 1024**3, 2, 10 * 10**9)
+
+
+@pytest.mark.parametrize(
+    ("resources", "says"),
+    [
+        ({"memory": 4}, "memory: 4 bytes are too few; write the unit, as in 500MB or 4GiB"),
+        ({"memory": "4"}, "memory: 4 bytes are too few; write the unit, as in 500MB or 4GiB"),
+        ({"memory": "much"}, "memory: 'much' is no size; write 500MB, 10GB, 2TB, or 10GiB"),
+        ({"disk": "9999999TB"}, "disk: no host has more than 1024 TiB"),
+        ({"cpus": 0}, "cpus: must be at least 0.01, not 0"),
+        ({"gpus": 1.5}, "gpus: expected a whole number, got the number 1.5"),
+        ({"cpu": 1}, "cpu: unknown field 'cpu'; did you mean 'cpus'?"),
+        ({"time": "{{ run.id }}"}, "time: it is the timeout of the task, which cannot be a template"),
+        ("{{ run.id }}", "resources: expected a mapping such as {cpus: 4, memory: 8GiB}"),
+    ],
+)
+def test_a_mistake_is_told_with_what_to_write(resources, says):
+    (problem,) = problems(resources)
+    assert says in problem
+
+
+def test_values_may_be_templates():
+    asked = planned({"params": {"n": 2}, **task({"cpus": "{{ params.n * 2 }}", "memory": "{{ params.n }}GiB"})})
+    assert asked.section["resources"] == {"cpus": 4.0, "memory": 2 * 1024**3}
+
+
+def test_the_time_is_the_timeout_of_the_task():
+    assert planned(task({"time": "2h"})).policy.timeout_s == 7200
+    assert planned(task({"time": "2h"}, timeout="120m")).policy.timeout_s == 7200
+
+
+def test_the_time_goes_before_a_default_timeout():
+    assert planned({"defaults": {"timeout": "5m"}, **task({"time": "2h"})}).policy.timeout_s == 7200
+
+
+def test_two_different_times_are_refused():
+    assert problems({"time": "2h"}, timeout="3h") == (
+        "tasks.t.job.resources.time: is not the timeout of the task, and both mean the same; write one of the two",
+    )
+
+
+def test_an_order_has_the_resources_without_the_time():
+    assert planned(task({"memory": "1GiB", "time": "2h"})).section["resources"] == {"memory": 1024**3}
+    assert "resources" not in planned(task({"time": "2h"})).section

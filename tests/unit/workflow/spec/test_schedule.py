@@ -1,0 +1,98 @@
+"""The mistakes in a schedule, each with its place."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.support.scheduler_harness import job
+from warrener.core.errors import InvalidWorkflow
+from warrener.core.json_utils import compact
+from warrener.workflow.planning.definition import Definition
+from warrener.workflow.spec.schedule import schedule_of
+
+DAILY = {"cron": "@daily"}
+
+
+@pytest.mark.parametrize(
+    ("schedule", "says"),
+    [
+        ({}, "schedule: say when it fires"),
+        (7, "schedule: expected a mapping"),
+        ("* * * * * *", "schedule.cron: a cron line has five fields"),
+        ({"cron": ["@daily", "0/40 * * * *"]}, "schedule.cron[1]: 0/40 has a step after a single value"),
+        ({"cron": "61 * * * *"}, "'61' is no minute"),
+        ({"cron": "*/0 * * * *"}, "'*/0' is no minute"),
+        ({"cron": "0 0 */2 * MON"}, "can be read in two ways"),
+        ({"cron": "0 0 8-31 * MON#1", "days": "both"}, "never comes"),
+        ({"every": "1500ms"}, "schedule.every: must be whole seconds"),
+        ({"at": "2026-03-29T02:30", "zone": "Europe/Berlin"}, "schedule.at: 2026-03-29T02:30 does not exist"),
+        ({"at": "2026-10-25T02:30", "zone": "Europe/Berlin"}, "write 2026-10-25T02:30:00+02:00 or"),
+        ({"at": "0001-01-01T00:00+14:00"}, "outside the years"),
+        ({**DAILY, "zone": "../../etc/passwd"}, "schedule.zone: there is no time zone"),
+        ({**DAILY, "zone": "localtime"}, "schedule.zone: there is no time zone"),
+        ({**DAILY, "from": "2026-02-02", "until": "2026-02-01"}, "schedule.until: must be later"),
+        ({**DAILY, "except": "holydays"}, "did you mean 'holidays'?"),
+        ({**DAILY, "except": "0 0 * * SUN"}, "a calendar has whole days"),
+        ({**DAILY, "except": "* * 1 * SUN"}, "both day fields"),
+        ({**DAILY, "except": "2026-02-02..2026-01-01"}, "the earlier one first"),
+        ({**DAILY, "except": "* * * * *"}, "leaves no day"),
+        ({**DAILY, "except": ["* * * * 1"] * 21}, "too many entries"),
+        ({**DAILY, "anchor": "2026-01-01"}, "schedule.anchor: has no effect without `every`"),
+        ({"every": "1h", "except": "holidays", "shift": "next"}, "only the fires of a cron line"),
+        ({**DAILY, "misfire": "skip", "catch_up": "1d"}, "catches nothing up"),
+        ({**DAILY, "max_waiting": 3}, "write `misfire: all`"),
+        ({**DAILY, "order": "newest_first", "overlap": "skip"}, "schedule.order: `overlap: skip` keeps no queue"),
+        ({**DAILY, "overlapp": "skip"}, "did you mean 'overlap'?"),
+        (DAILY, "the parameter day is required"),
+        ({**DAILY, "params": {"dai": "x"}}, "did you mean 'day'?"),
+        ({**DAILY, "params": {"day": 3}}, "schedule.params.day: expected text"),
+        ({**DAILY, "params": {"day": "{{ run.id }}"}}, "know only logical, previous and next"),
+        ({**DAILY, "params": {"day": "{{ logical | dat }}"}}, "unknown filter"),
+        ({**DAILY, "params": {"day": "{{ logical | date('YYYY') }}"}}, "as date('%Y') for the year"),
+        ({**DAILY, "params": {"day": "x" * 40_000}}, "are taken at most"),
+    ],
+)
+def test_a_mistake_is_refused(schedule: Any, says: str) -> None:
+    top = {"params": {"day": {"type": "string"}}, "calendars": {"holidays": ["2026-12-25"]}, "schedule": schedule}
+    with pytest.raises(InvalidWorkflow) as refusal:
+        Definition.parse({"workflow": "w", "tasks": {"a": job()}, **top})
+    assert says in str(refusal.value)
+
+
+def test_an_inner_workflow_has_no_schedule() -> None:
+    inner = {"i": {"schedule": DAILY, "tasks": {"a": job()}}}
+    with pytest.raises(InvalidWorkflow, match="only the outermost"):
+        Definition.parse({"workflow": "w", "tasks": {"a": {"workflow": "i"}}, "workflows": inner})
+
+
+@pytest.mark.parametrize(
+    ("schedule", "says"),
+    [
+        ({"cron": "*/45 * * * *"}, "gaps of 45 and 15 minutes"),
+        ({"cron": "0 0 */2 * *"}, "begins anew in each month"),
+        ({"every": "1d"}, "23 or 25 hours"),
+        ({**DAILY, "zone": "Etc/GMT-1"}, "is UTC+1"),
+        ({**DAILY, "order": "newest_first", "misfire": "all", "max_waiting": 2}, "only among the `max_waiting` oldest"),
+    ],
+)
+def test_a_likely_mistake_is_warned_of(schedule: Any, says: str) -> None:
+    (warning,) = schedule_of(compact({"schedule": schedule})).warnings
+    assert says in warning
+
+
+def test_a_constant_format_of_date_is_refused() -> None:
+    def saying(text: str) -> str:
+        return compact({"workflow": "w", "tasks": {"a": {"job": {"argv": ["echo", text]}}}})
+
+    constant = saying("in {{ '2026-01-01' | date('YYYY') | lower }}")
+    with pytest.raises(InvalidWorkflow, match=r"tasks.a.job.argv\[1\]: date\('YYYY'\) would give"):
+        Definition.read(constant)
+    assert Definition.read(saying("x | date('Y')")).name
+
+
+def test_a_constant_format_of_date_is_refused_in_a_bare_expression() -> None:
+    task = {"job": {"argv": ["true"]}, "when": "'2026-01-01' | date('YYYY') == '2026'"}
+    with pytest.raises(InvalidWorkflow, match=r"tasks.a.when: date\('YYYY'\) would give"):
+        Definition.read(compact({"workflow": "w", "tasks": {"a": task}}))

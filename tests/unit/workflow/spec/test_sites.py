@@ -1,0 +1,42 @@
+"""The sites that a workflow names."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from warrener.core.validation import Problem
+from warrener.workflow.spec.workflow import read
+
+STAGE = {"stage": [{"from": "x", "to": "file:/y"}]}
+JOB = {"job": {"argv": ["x"]}}
+ENV = {"env": {"requirements": []}}
+IN_ENV = {"job": {"argv": ["x"], "environment": "a"}}
+
+
+def test_the_site_of_the_run_holds_for_all_that_share_its_folder() -> None:
+    tasks = {
+        "a": JOB | {"limits": "l"}, "b": JOB | {"site": "west"}, "c": STAGE | {"site": "east"},
+        "d": {"job": {"argv": ["x"], "target": "hpc"}}, "e": {"call": {"function": "app.f"}},
+    }  # fmt: skip
+    written = read({"workflow": "w", "tasks": tasks}, [])
+    assert written is not None
+    assert [task.lane for task in written.tasks] == ["l@job/east", "job/west", "stage/east", "job.hpc", "call.app"]
+
+
+@pytest.mark.parametrize(("top", "tasks", "says"), [
+    ({"site": "east"}, {"a": STAGE | {"site": "west"}}, "staging works where its run has its folder, at site east"),
+    ({}, {"a": ENV, "b": IN_ENV | {"site": "west"}}, "give this job and 'a' the same site"),
+    ({}, {"a": ENV | {"site": "west"}, "b": IN_ENV}, "give this job and 'a' the same site"),
+    ({}, {"a": {"call": {"function": "app.f"}, "site": "west"}}, "it goes with env, stage and job"),
+    ({}, {"a": JOB | {"site": "l@job"}}, "expected the name of a site"),
+    ({"site": ["a"]}, {"a": JOB}, "expected the name of a site"),
+    ({"defaults": {"site": "east"}}, {"a": JOB}, "at the top"),
+    ({}, {"a": JOB | {"target": "hpc"}}, "belongs into the job"),
+    ({}, {"a": {"job": {"argv": ["x"], "site": "west"}}}, "belongs into the task"),
+])  # fmt: skip
+def test_what_cannot_work_there_is_refused(top: dict[str, Any], tasks: dict[str, Any], says: str) -> None:
+    problems: list[Problem] = []
+    read({"workflow": "w", **top, "tasks": tasks}, problems)
+    assert [says in problem.says for problem in problems] == [True]

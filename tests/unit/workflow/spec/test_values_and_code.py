@@ -1,0 +1,47 @@
+"""`values`, `code` and `notify` at the top of a workflow."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from warrener.core.errors import InvalidWorkflow
+from warrener.workflow.planning.definition import Definition
+from warrener.workflow.planning.plan import RunFacts
+
+CODE = {"digest": "0" * 64}
+TASKS = {"a": {"job": {"argv": ["true"]}}}
+BASE = {"workflow": "w", "params": {"n": {"type": "integer"}}, "values": {"prod": {"n": 2}}, "tasks": TASKS}
+
+
+def test_chosen_values_are_defaults_that_a_run_may_replace() -> None:
+    chosen, run = Definition.parse(BASE | {"values_for": "prod"}), RunFacts("0" * 16, "ada")
+    assert [chosen.plan(given, run=run).params for given in ({}, {"n": 3})] == [{"n": 2}, {"n": 3}]
+    assert Definition.parse(BASE).params["n"].required
+
+
+def test_workflows_within_share_the_code_also_when_they_are_read_alone() -> None:
+    inner = {"b": {"tasks": {"c": {"workflow": "c"}}}, "c": {"tasks": TASKS}}
+    child = Definition.parse(BASE | {"code": CODE, "workflows": inner}).children["b"]
+    alone = Definition.parse(child.definition)
+    assert alone.digest == child.digest
+    assert alone.children["c"].written[0].section["code"] == CODE["digest"]
+
+
+@pytest.mark.parametrize(
+    ("top", "says"),
+    [
+        ({"values_for": "prdo"}, "no values for 'prdo'.*prod"),
+        ({"values": {"prod": {"n": "x"}}}, "values.prod.n"),
+        ({"values": {"prod": {"m": 1}}}, "no such parameter"),
+        ({"code": {"digest": "../x"}}, "code.digest"),
+        ({"workflows": {"b": {"tasks": TASKS, "code": CODE}}}, "only the outermost"),
+        ({"tasks": {"a": {"job": {"argv": ["x"], "code": "0" * 64}}}}, "--folder"),
+        ({"notify": {"on": ["begun"]}}, "notify.on"),
+        ({"notify": {"on": ["ended"], "to": "eve@example.org"}}, "notify.to"),
+    ],
+)
+def test_mistakes_are_placed(top: dict[str, Any], says: str) -> None:
+    with pytest.raises(InvalidWorkflow, match=says):
+        Definition.parse(BASE | top)

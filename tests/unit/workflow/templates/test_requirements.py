@@ -1,0 +1,105 @@
+"""Requirements over the attributes of a worker."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from warrener.workflow.templates.requirements import requirement
+
+HAS = {
+    "memory": 64 * 1024**3,
+    "gpu.count": 2,
+    "site": "east",
+    "ssd": True,
+    "cuda": "12.10",
+    "level": "9",
+    "beta": "2.0-rc1",
+    "software": ("gcc", "gcc/12.2"),
+    "scratch": "2TB",
+    "rack": "a[1]",
+}
+
+
+@pytest.mark.parametrize(
+    ("text", "truth"),
+    [
+        ("memory >= 64GiB", True),
+        ("memory > 64GiB", False),
+        ("{{ gpu.count >= 1 }}", True),
+        ("scratch > 500GB", True),
+        ("level < 10", True),
+        ("level in [8, 9]", True),
+        ("rack > 3", None),
+        ("rack != 3", None),
+        ("ssd == 1", None),
+        ("site in ['east', 'west']", True),
+        ("site not in ['east']", False),
+        ("'gcc' in software", True),
+        ("software like 'gcc/12.*'", True),
+        ("site not like 'e*' or ssd", True),
+        ("rack like 'a[1]'", True),
+        ("site like 'eas?'", False),
+        ("site == '30m like'", False),
+        ("version(cuda) >= version('12.4')", True),
+        ("version(cuda) == version('12.10.0')", True),
+        ("version(beta) < version('2')", True),
+        ("version(beta) < version('2.0-rc10')", True),
+        ("version(rack) > version('1')", None),
+        ("spot", None),
+        ("not spot", None),
+        ("spot != 'x'", None),
+        ("spot not in []", None),
+        ("spot not like 'x'", None),
+        ("spot or ssd", True),
+        ("spot and ssd", None),
+        ("spot and not ssd", False),
+        ("spot is undefined", True),
+        ("not spot | default(false)", True),
+        ("rack", None),
+    ],
+)
+def test_a_requirement_is_true_false_or_unknown(text: str, truth: bool | None) -> None:
+    assert requirement(text).truth(HAS) is truth
+    assert requirement(text).holds(HAS) == bool(truth)
+
+
+@pytest.mark.parametrize(
+    ("text", "says"),
+    [
+        ("gpu.cout > 1", "did you mean 'gpu.count'"),
+        ("memory >= 64", "write the unit"),
+        ("memory > 64G", "no known unit"),
+        ("cpus == 'many'", "a number with text"),
+        ("cuda > '12'", "version("),
+        ("cuda > version('1')", "version with text"),
+        ("gpu.count", "compare it"),
+        ("params.x > 1", "cannot know params.x"),
+        ("cpus > {{ params.n }}", "no templates"),
+        ("version(cuda) > version(12.4)", "in quotes"),
+        ("'a' in site", "looks into a list"),
+        ("cpus * 2 > 1", "has attributes"),
+        ("site in [1]", "a number with text"),
+        ("x in software | default(5)", "has to be a list"),
+        ("", "nothing in it"),
+        ("x" * 301, "at most 300"),
+    ],
+)
+def test_a_mistake_is_named(text: str, says: str) -> None:
+    with pytest.raises(ValueError, match=re.escape(says)):
+        requirement(text)
+
+
+_WORDS = "ssd memory software rack spot 1 2GiB 'a' [ ] ( ) , . == < in not and or like is defined version( |default("
+
+
+@given(st.lists(st.sampled_from(_WORDS.split()), max_size=7))
+def test_any_text_is_refused_or_can_be_computed(words: list[str]) -> None:
+    try:
+        found = requirement(" ".join(words))
+    except ValueError:
+        return
+    assert found.truth(HAS) in (True, False, None)

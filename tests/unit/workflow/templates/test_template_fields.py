@@ -1,0 +1,159 @@
+"""A template is rendered or rejected, wherever it stands; data is never rendered."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.events_harness import Mill
+from tests.support.scheduler_harness import call
+from warrener.core.errors import InvalidWorkflow
+from warrener.fs.confined import Folder
+from warrener.workflow.loader import attached
+from warrener.workflow.planning.definition import Definition
+from warrener.workflow.planning.plan import RunFacts
+from warrener.workflow.spec.kinds import JobSection
+from warrener.workflow.spec.task import TaskFields
+from warrener.workflow.spec.workflow import WorkflowTop
+from warrener.workflow.templates.filters import Effort
+
+RUN = RunFacts(id="run", owner="me")
+TEMPLATE = "{{ params.undeclared }}"
+JOB = {
+    "argv": ["a"], "env": {"A": "a"}, "environment": "build", "files": {"f": "a"}, "inputs": ["i"], "outputs": ["o"],
+    "before": {"argv": ["a"]}, "after": {"shell": "a", "timeout": "1m"}, "checkpoint": {"signal": "INT", "grace": "1m"},
+    "resources": {"memory": "1GiB", "time": "1h"}, "target": "hpc", "options": {"partition": "a"},
+}  # fmt: skip
+AWAITS = [
+    {"workflow": "up", "runs": "TODAY", "zone": "UTC", "skipped": "ok", "timeout": "1h"},
+    {"dataset": "d/a"}, {"event": "e", "key": "a", "match": "event.a == 'a'"},
+    {"file": "/a", "done": "a", "site": "a"}, {"http": "https://example.org"},
+]  # fmt: skip
+TASKS: dict[str, Any] = {
+    "build": {"env": {"requirements": ["a"], "lock": "a", "python": "3.11", "manager": "venv"}},
+    "fetch": {"stage": [{"from": "file:/a", "to": "a", "sha256": "0" * 64}], "site": "a"},
+    "job": {"job": JOB, "cache": {"key": "a", "scope": "task"}, "on_site_lost": "fail"},
+    "program": {"job": {"program": "a", "args": ["a"]}, "together": {"with": "job", "by": "host"}, "needs": ["job"]},
+    "timed": call(
+        timeout="1h", lease="1m", grace="1h", grace_from="run", deadline="1h", expect="1m", delay="1s", group="g",
+        limits=["a", {"name": "b", "keep": "task"}], requires=["os == 'a'"], prefer=[{"if": "os == 'a'"}],
+        spread={"by": "host"}, when="params.p == 'a'", args={"a": ["a"], "p": "{{ params.p }}"}, added_by="build",
+        retry={"count": 1, "delay": "1s", "change": {"error": {"p": "a"}}}, **{"class": "batch"},
+    ),
+    "data": call(
+        awaits=AWAITS, defer={"timeout": "1h"}, deadline_at="10:00",
+        produces=[{"dataset": "e/a", "digest": "a", "uri": "a", "checks": {"c": "true"}, "warn": {"w": "true"}}],
+    ),
+    "list": call(for_each=["a", {"a": "a"}]),
+    "matrix": call(for_each={"matrix": {"a": ["a"]}, "include": [{"a": "b"}], "exclude": [{"a": "c"}], "key": "item"}),
+    "file": call(for_each={"lines": "a", "made_by": "job", "as": "line", "tolerate": "5%", "on_failure": "wait"}),
+    "by-value": {"switch": {"on": "params.p", "cases": {"a": "one"}, "default": "two"}},
+    "by-rule": {"switch": {"cases": {"params.p == 'a'": "one"}}},
+    "joins": call(needs=[{"task": "by-value", "case": "one"}, {"task": "list", "on": "done"}], join="any"),
+    "loop": call(repeat={"until": "output == 'a'", "max": 2}),
+    "ask": {"approve": {"timeout": "1h", "default": "reject", "fields": {"a": {"default": "a"}}}},
+    "inner": {"workflow": "sub", "params": {"q": "a"}},
+    "tidy": {"job": {"shell": "a"}, "cleanup": {"of": "loop"}},
+    "lost": call(on_lost="fail"),
+    "last": {"job": {"argv": ["a"]}, "abort_on": {"exit": 1, "as": "failed"}},
+}  # fmt: skip
+TOP: dict[str, Any] = {
+    "version": "a", "site": "a", "class": "batch", "on_failure": "stop", "awaits": [{"file": "/a"}],
+    "params": {"p": {"type": "string", "default": "a"}, "short": "a"}, "values": {"test": {"p": "a"}},
+    "values_for": "test", "code": {"digest": "0" * 64, "source": "a"}, "notify": {"on": ["failed"], "to": "owner"},
+    "concurrency": {"key": "a", "when_full": "queue"}, "datasets": {"e": {"fresh": "1d"}},
+    "schedule": {"cron": "0 0 * * *", "zone": "UTC", "except": ["closed"], "params": {"p": "a"}},
+    "calendars": {"closed": ["2026-01-01"]}, "defaults": {"limits": ["a"], "timeout": "1h"},
+    "on": {"datasets": ["in"], "filter": "true", "key": "'a'", "batch": {"key": "'a'"}, "params": {"p": "a"}},
+    "groups": {"g": {"max": 1}},
+    "finally": ["last"], "workflows": {"sub": {"params": {"q": "a"}, "tasks": {"a": call(group="a")}}},
+}  # fmt: skip
+EVERYTHING = {"workflow": "w", **TOP, "tasks": TASKS}
+
+
+def with_a_template(value: Any, path: str = "") -> Iterator[tuple[str, Any]]:
+    """Yield copies of a value, each with a template in one of its texts or keys, and the place of that."""
+    if isinstance(value, str):
+        yield path, value.replace("'a'", f"'{TEMPLATE}'") if "'a'" in value else value + TEMPLATE
+    elif isinstance(value, list):
+        for n, one in enumerate(value):
+            yield from ((at, [*value[:n], new, *value[n + 1 :]]) for at, new in with_a_template(one, f"{path}[{n}]"))
+    elif isinstance(value, dict):
+        for key, one in value.items():
+            yield from ((at, {**value, key: new}) for at, new in with_a_template(one, f"{path}.{key}"))
+        if value:
+            yield f"{path} (a key)", {**value, f"a{TEMPLATE}": next(iter(value.values()))}
+
+
+def test_the_sample_has_every_field_that_takes_text() -> None:
+    used = {*EVERYTHING, *(field for task in TASKS.values() for field in (*task, *task.get("job", ())))}
+    fields = {
+        one.alias or name for model in (WorkflowTop, TaskFields, JobSection) for name, one in model.model_fields.items()
+    }
+    without_text = {"priority", "weight", "max_parallel", "recovers", "allow_failure", "decides", "adds"}
+    assert fields - used - without_text == {"description", "setup", "secrets", "framework"}
+
+
+def test_a_template_is_compiled_or_rejected_in_every_field() -> None:
+    """The template names an unknown parameter, so a definition passes only if nothing has looked at the template."""
+    Definition.parse(EVERYTHING).plan({}, run=RUN)
+    unnoticed = []
+    for place, definition in with_a_template(EVERYTHING):
+        try:
+            parsed = Definition.parse(definition)
+            parsed.plan({}, run=RUN)
+            parsed.key_of({}, RUN, Effort())
+            unnoticed.append(place)
+        except InvalidWorkflow:
+            continue
+    assert not unnoticed, "; ".join(unnoticed)
+
+
+def test_the_problem_names_its_place_and_braces_of_other_programs_pass() -> None:
+    def parse(text: str, **more: Any) -> None:
+        Definition.parse({"workflow": "w", "tasks": {"a": {"job": {"argv": ["a"], "files": {"f": text}}, **more}}})
+
+    parse("docker ps --format '{{.Names}}'; {{ item }} {{ .params.x }} f'{{{x}}}' {{ run }}")
+    parse("{{ params.x }}", adds=True)
+    with pytest.raises(InvalidWorkflow, match=r"tasks.a.job.files.f: templates are not rendered here, so \{\{ item"):
+        parse("{{ item }}", for_each=[1])
+
+
+def items_of(mill: Mill, for_each: Any, output: Any = None) -> list[Any]:
+    tasks = {"first": call(), "each": call(for_each=for_each, args={"item": "{{ item }}"})}
+    mill.begin(tasks, top={"params": {"day": "", "days": []}}, params={"day": "mon", "days": ["{{ params.day }}"]})
+    mill.end(output=output)
+    return [one.body["args"]["item"] for one in sorted(mill.orders, key=lambda one: one.n) if one.task_name != "first"]
+
+
+@pytest.mark.parametrize(
+    ("for_each", "items"),
+    [
+        (["sun", "{{ params.day }}", {"n": "{{ 1 + 1 }}"}], ["sun", "mon", {"n": 2}]),
+        (["{{ tasks.first.output[0] }}", "{{ params.days[0] }}"], ["{{ run.id }}", "{{ params.day }}"]),
+        (
+            {
+                "matrix": {"d": ["{{ params.day }}", "a"]},
+                "exclude": [{"d": "{{ 'a' }}"}],
+                "include": [{"d": "{{ 1 }}"}],
+            },
+            [{"d": "mon"}, {"d": 1}],
+        ),
+        ({"matrix": {"d": "params.days", "n": ["{{ 1 }}"]}}, [{"d": "{{ params.day }}", "n": 1}]),
+        ("tasks.first.output", ["{{ run.id }}"]),
+        ({"over": ["{{ params.day }}", "{{"], "literal": True}, ["{{ params.day }}", "{{"]),
+    ],
+)
+def test_written_items_are_rendered_and_data_is_not(for_each: Any, items: list[Any]) -> None:
+    assert items_of(Mill(), for_each, output=["{{ run.id }}"]) == items
+
+
+def test_the_lines_of_a_file_are_data(tmp_path: Path) -> None:
+    items = ["{{ params.day }}", {"{{ params.day }}": "{{"}]
+    (tmp_path / "items").write_text("\n".join(map(json.dumps, items)))
+    definition = attached({"tasks": {"a": {"for_each": {"json_lines": "items"}}}}, Folder(tmp_path), json.loads, [])
+    assert items_of(Mill(), definition["tasks"]["a"]["for_each"]) == items

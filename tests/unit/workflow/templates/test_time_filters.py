@@ -1,0 +1,48 @@
+"""Filters of times keep the zone of their input."""
+
+from __future__ import annotations
+
+from datetime import date, timedelta
+from typing import Any
+
+import pytest
+
+from warrener.core.timezones import beginning, zone_of
+from warrener.workflow.spec.schedule import params_at, read_schedule
+from warrener.workflow.templates.compiler import compile_expression
+from warrener.workflow.templates.filters import Budget, Effort
+
+DAYS = "{'every': 1, 'unit': 'days', 'anchor': '2020-01-01'}"
+
+
+@pytest.mark.parametrize("zone", ["Europe/Berlin", "America/Santiago", "Australia/Lord_Howe", "Pacific/Kiritimati"])
+def test_yesterday_is_the_day_before_all_year(zone: str) -> None:
+    params = {
+        "shift": "{{ logical | shift(-1, 'days') | date }}",
+        "step": f"{{{{ logical | step(-1, {DAYS}) | date }}}}",
+        "back_to": f"{{{{ logical | back_to(previous, {DAYS}) | date | last }}}}",
+        "instant": f"{{{{ logical | step(-1, {DAYS}) | shift(0, 'hours') }}}}",
+    }
+    schedule = read_schedule({"schedule": {"cron": "0 0 * * *", "zone": zone, "params": params}}, [])
+    assert schedule is not None
+    for day in (date(2026, 1, 1) + timedelta(n) for n in range(365)):
+        yesterday = day - timedelta(1)
+        found = params_at(schedule, beginning(day, zone_of(zone)), Effort())
+        assert found.pop("instant") == beginning(yesterday, zone_of(zone)).astimezone(zone_of(zone)).isoformat()
+        assert set(found.values()) == {yesterday.isoformat()}
+
+
+@pytest.mark.parametrize(
+    ("expression", "expected"),
+    [
+        ("'2026-03-10T00:00+01:00' | shift(-1, 'days')", "2026-03-09T00:00:00+01:00"),
+        ("'2026-03-01T00:00+01:00' | shift(-1, 'months') | date", "2026-02-01"),
+        ("'2026-03-10' | shift(-1, 'days')", "2026-03-09T00:00:00+00:00"),
+        ("'2026-03-30' | shift(0, 'days', 'Europe/Berlin') | shift(-1, 'days')", "2026-03-29T00:00:00+01:00"),
+        ("'2026-03-30' | shift(-24, 'hours', 'Europe/Berlin') | date('%d %H %Z')", "28 23 CET"),
+        (f"'2026-03-10T00:30+01:00' | step(0, {DAYS})", "2026-03-10T00:00:00+01:00"),
+        ("['2026-03-10T00:00+01:00'] | date('%d %H', 'UTC')", ["09 23"]),
+    ],
+)
+def test_a_filter_changes_the_zone_only_if_it_is_told_to(expression: str, expected: Any) -> None:
+    assert compile_expression(expression).render({}, Budget(Effort())) == expected

@@ -1,0 +1,89 @@
+"""The files that a workflow names beside it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from warrener.core.errors import InvalidWorkflow
+from warrener.workflow.loader import read_workflow
+from warrener.workflow.planning.definition import Definition
+from warrener.workflow.planning.plan import RunFacts
+
+MAP = """\
+workflow: days
+tasks:
+  day:
+    for_each: {%s}
+    job: {argv: [plot, "{{ item }}"]}
+"""
+OUTER = "workflow: outer\nworkflows: {inner: parts/inner.yaml}\ntasks: {a: {workflow: inner}}\n"
+
+
+def written(folder: Path, name: str, text: str) -> Path:
+    file = folder / name
+    file.parent.mkdir(exist_ok=True)
+    file.write_text(text)
+    return file
+
+
+def over(definition: Definition) -> object:
+    return definition.definition["tasks"]["day"]["for_each"]["over"]
+
+
+@pytest.mark.parametrize(
+    ("fields", "text", "items"),
+    [
+        ("lines: list", "mon\r\n\ntue wed\n", ["mon", "tue wed"]),
+        ("json_lines: list", '{"day": 1}\n[2]\n"3"', [{"day": 1}, [2], "3"]),
+        ("lines: list", "", []),
+    ],
+)
+def test_the_lines_of_a_file_are_items(tmp_path: Path, fields: str, text: str, items: list[object]) -> None:
+    written(tmp_path, "list", text)
+    assert over(read_workflow(written(tmp_path, "w.yaml", MAP % fields))) == items
+
+
+@pytest.mark.parametrize(
+    ("fields", "text", "says"),
+    [
+        ("lines: none", "", r"w.yaml:4: tasks.day.for_each.lines: there is no file .none."),
+        ("json_lines: list", "1\n{a", "list, line 2 is not JSON"),
+        ("lines: list", "\n".join(map(str, range(1001))), "1,?001 items"),
+    ],
+)
+def test_a_wrong_file_is_named(tmp_path: Path, fields: str, text: str, says: str) -> None:
+    written(tmp_path, "list", text)
+    with pytest.raises(InvalidWorkflow, match=says):
+        read_workflow(written(tmp_path, "w.yaml", MAP % fields)).plan({}, run=RunFacts("0123456789abcdef", "ana"))
+
+
+def test_a_workflow_in_a_file_brings_its_own_lists(tmp_path: Path) -> None:
+    written(tmp_path, "list", "mon\ntue")
+    written(tmp_path, "parts/inner.yaml", MAP % "lines: list")
+    outer = read_workflow(written(tmp_path, "w.yaml", OUTER)).definition
+    assert outer["workflows"]["inner"]["tasks"]["day"]["for_each"] == {"over": ["mon", "tue"]}
+
+
+def test_workflows_in_files_that_name_one_another_are_refused(tmp_path: Path) -> None:
+    written(tmp_path, "parts/inner.yaml", OUTER)
+    with pytest.raises(InvalidWorkflow, match="cannot name another one"):
+        read_workflow(written(tmp_path, "w.yaml", OUTER))
+
+
+@pytest.mark.parametrize("name", ["../secret", "/etc/hostname", "link"])
+def test_no_file_outside_of_its_folder_is_read(tmp_path: Path, name: str) -> None:
+    written(tmp_path, "secret", "x")
+    (tmp_path / "inside").mkdir()
+    (tmp_path / "inside/link").symlink_to(tmp_path / "secret")
+    for text in (MAP % f"lines: {name}", OUTER.replace("parts/inner.yaml", name)):
+        with pytest.raises(InvalidWorkflow, match="lies outside of the folder"):
+            read_workflow(written(tmp_path, "inside/w.yaml", text))
+
+
+def test_a_text_from_others_reads_no_file(tmp_path: Path) -> None:
+    file = written(tmp_path, "secret", "x")
+    for text in (MAP % f"lines: {file}", OUTER.replace("parts/inner.yaml", str(file))):
+        with pytest.raises(InvalidWorkflow, match=r"only who submits|expected a mapping"):
+            read_workflow(text)

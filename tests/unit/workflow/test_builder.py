@@ -1,0 +1,262 @@
+"""Workflows built in Python are the ones that YAML gives."""
+
+from __future__ import annotations
+
+import inspect
+from datetime import timedelta
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+import warrener
+from warrener.core.errors import InvalidWorkflow
+from warrener.workflow.builder import Task, Workflow
+from warrener.workflow.loader import read_workflow
+from warrener.workflow.planning.plan import RunFacts
+from warrener.workflow.planning.unresolved_spec import rendered
+from warrener.workflow.spec.task import TaskFields
+from warrener.workflow.spec.workflow import WorkflowTop
+from warrener.workflow.templates.filters import Effort
+
+YAML = """\
+workflow: weather
+version: "1"
+params: {year: 2012}
+defaults: {timeout: 600}
+tasks:
+  python:
+    env: {requirements: [numpy==2.1.3]}
+  plot:
+    retry: {count: 2, delay: 5}
+    job:
+      argv: [python, plot.py, "{{ params.year }}", "run-{{ run.id }}"]
+      environment: python
+      files: {plot.py: "import numpy\\n\\nprint('{{}}')\\n"}
+    needs: [python]
+  thumb:
+    call:
+      function: images.thumb
+      args: {path: "{{ tasks.plot.output.path }}", first: "{{ tasks.plot.output['a-b'][0] }}"}
+      once: true
+"""
+
+
+def weather():
+    flow = Workflow("weather", version="1", params={"year": 2012}, defaults={"timeout": timedelta(minutes=10)})
+    python = flow.task("python", env={"requirements": ["numpy==2.1.3"]})
+    plot = Task(
+        "plot",
+        needs=[python],
+        retry={"count": 2, "delay": timedelta(seconds=5)},
+        job={
+            "argv": ["python", "plot.py", flow.params["year"], f"run-{flow.run['id']}"],
+            "environment": python,
+            "files": {"plot.py": "import numpy\n\nprint('{{}}')\n"},
+        },
+    )
+    flow.add(plot)
+    flow.call("images.thumb", path=plot.output["path"], first=plot.output["a-b"][0], once=True)
+    return flow
+
+
+def test_the_builder_gives_the_same_definition_as_yaml():
+    assert weather().definition() == read_workflow(YAML).definition
+
+
+def test_what_is_written_as_yaml_is_read_as_the_same():
+    assert read_workflow(weather().to_yaml()).digest == weather().parse().digest
+
+
+def test_calls_are_named_after_their_function():
+    flow = Workflow("w")
+    names = [flow.call("app.count").name, flow.call("app.count", n=1).name, flow.call("app.count", name="x").name]
+    assert names == ["count", "count-2", "x"]
+    assert flow.parse().task_names == ("count", "count-2", "x")
+
+
+def test_a_name_is_taken_once():
+    flow = Workflow("w")
+    flow.call("app.count", name="a")
+    with pytest.raises(InvalidWorkflow, match=r"tasks\.a: the workflow has a task of this name"):
+        flow.call("app.count", name="a")
+
+
+def test_a_call_takes_the_fields_of_a_task():
+    flow = Workflow("w")
+    task = flow.call("app.count", task={"retry": 3, "timeout": timedelta(hours=1)})
+    assert task.fields() == {"retry": 3, "timeout": 3600, "call": {"function": "app.count"}}
+
+
+def test_an_unknown_parameter_is_refused_at_once():
+    with pytest.raises(KeyError, match="params has no 'yaer'; it has year"):
+        weather().params["yaer"]
+
+
+def test_a_reference_is_not_a_value():
+    with pytest.raises(TypeError, match="known only when the task runs"):
+        list(Task("a").output)
+
+
+def test_problems_are_told_when_the_workflow_is_parsed():
+    flow = Workflow("w")
+    flow.task("a", job={"argvs": ["x"]})
+    with pytest.raises(InvalidWorkflow, match="did you mean 'argv'"):
+        flow.parse()
+
+
+TEXT = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0"), max_size=12) | st.sampled_from(
+    ["on", "1e3", "010", "null", "~", "", "true", "2020-01-01", "a\nb\n", " a\n", "a\n\n", "- a", "#", "a: b", "\t"]
+)
+
+
+@given(st.dictionaries(TEXT, TEXT | st.lists(TEXT | st.integers(-9, 9) | st.floats(-9, 9)), max_size=5))
+def test_any_text_survives_yaml(args):
+    flow = Workflow("w", description="Ünïcode")
+    flow.task("a", call={"function": "x.y", "args": {"inner": args}})
+    if any("{" in text for text in str(args)):
+        return  # templates are judged elsewhere
+    assert read_workflow(flow.to_yaml()).definition == flow.definition()
+
+
+@given(st.lists(TEXT | st.integers(0, 3), min_size=1, max_size=3))
+def test_any_step_into_an_output_finds_its_value(steps):
+    flow = Workflow("w")
+    reference, value = flow.task("a", job={"argv": ["x"]}).output, "found"
+    for step in steps:
+        reference = reference[step]
+    for step in reversed(steps):
+        value = {step: value} if isinstance(step, str) else [None] * step + [value]
+    flow.call("x.y", it=reference, name="b")
+    section = flow.parse().plan({}, run=RunFacts("0123456789abcdef", "ana")).tasks[1].section
+    assert rendered(section, {"a": {"output": value}}, work=Effort())["args"] == {"it": "found"}
+
+
+def test_an_expectation_is_a_duration_of_the_task_or_of_all() -> None:
+    wf = Workflow("w", defaults={"expect": timedelta(minutes=2)})
+    wf.task("own", expect="1.5s", job={"argv": ["a"]})
+    wf.task("general", job={"argv": ["a"]})
+    tasks = wf.parse().plan({}, run=RunFacts(id="r", owner="me")).tasks
+    assert [task.policy.expect_s for task in tasks] == [1.5, 120]
+
+
+@pytest.mark.parametrize("expect", ["soon", -1, True])
+def test_a_strange_expectation_is_refused(expect: object) -> None:
+    wf = Workflow("w")
+    wf.task("a", expect=expect, job={"argv": ["a"]})
+    with pytest.raises(InvalidWorkflow, match=r"tasks\.a\.expect: "):
+        wf.parse()
+
+
+def test_the_names_that_users_need_are_at_the_top():
+    assert warrener.InvalidWorkflow is InvalidWorkflow
+    assert all(getattr(warrener, name).__name__ == name for name in warrener.__all__)
+
+
+def test_branches_are_written_as_yaml_has_them() -> None:
+    wf = Workflow("branches", params={"items": [1, 2]})
+    kind = wf.switch("kind", wf.params["items"][0], cases={1: "one", 2: "two"}, default="other")
+    one = wf.call("x.y", name="one", needs=[kind.case("one")])
+    rest = wf.call("x.y", name="rest", needs=[kind.case("two", "other")])
+    wf.call("x.y", name="after", needs=[one, rest], task={"join": "none_failed"})
+    wf.call("x.y", name="mend", needs=[one.failed], task={"recovers": True, "when": one.state == "failed"})
+    wf.call("x.y", name="last", needs=[one.done, rest.skipped], task={"join": "any", "allow_failure": True})
+    text = """
+        workflow: branches
+        params: {items: [1, 2]}
+        tasks:
+          kind: {switch: {on: "{{ params.items[0] }}", cases: {1: one, 2: two}, default: other}}
+          one: {needs: [{task: kind, case: one}], call: {function: x.y}}
+          rest: {needs: [{task: kind, case: [two, other]}], call: {function: x.y}}
+          after: {needs: [one, rest], join: none_failed, call: {function: x.y}}
+          mend:
+            needs: [{task: one, on: failed}]
+            recovers: true
+            when: "{{ (tasks.one.state == 'failed') }}"
+            call: {function: x.y}
+          last:
+            needs: [{task: one, on: done}, {task: rest, on: skipped}]
+            join: any
+            allow_failure: true
+            call: {function: x.y}
+    """
+    assert read_workflow(text).digest == wf.parse().digest == read_workflow(wf.to_yaml()).digest
+
+
+def test_conditions_are_computed_as_python_would() -> None:
+    wf = Workflow("w", params={"n": 3, "name": "it's {{ 1 }}", "none": None})
+    n, name, none = (wf.params[one] for one in ("n", "name", "none"))
+    holds = [n > 2, n >= 3, ~(n < 3), n <= 3, n != 4, name == "it's {{ 1 }}", none == None, (n > 5) | (n == 3.0)]  # noqa: E711
+    for number, condition in enumerate(holds):
+        wf.call("x.y", name=f"t{number}", task={"when": condition & True})
+    wf.call("x.y", name="not", task={"when": n == [3, True]})
+    planned = wf.parse().plan({}, run=RunFacts("0123456789abcdef", "ana")).tasks
+    assert [task.templated for task in planned] == [False] * len(holds) + [True]
+    with pytest.raises(TypeError, match="join conditions by & and"):
+        bool(n > 2)
+    with pytest.raises(TypeError, match="cannot hold"):
+        n == object()  # noqa: B015
+
+
+def test_the_number_of_the_attempt_is_a_reference():
+    flow = Workflow("w")
+    flow.task("a", job={"argv": ["solve", flow.attempt, f"solve-{flow.attempt}.log"]})
+    (task,) = flow.parse().plan({}, run=RunFacts("0123456789abcdef", "ana")).tasks
+    assert rendered(task.section, {}, attempt=2, work=Effort())["argv"] == ["solve", "2", "solve-2.log"]
+
+
+def test_a_job_in_python_names_its_program_as_in_yaml() -> None:
+    flow = Workflow("w", params={"steps": 10})
+    job = {"program": "gromacs", "args": ["mdrun", flow.params["steps"]], "target": "hpc", "options": {"qos": "long"}}
+    flow.task("t", job=job)
+    assert read_workflow(flow.to_yaml()).definition == flow.parse().definition
+    assert flow.parse().written[0].section["program"] == "gromacs"
+
+
+def test_every_field_of_yaml_can_be_said_in_python() -> None:
+    said = {name: [name] for name in TaskFields.model_fields}
+    assert Workflow("w").task("a", **said).fields() == {name.removeprefix("task_"): one for name, one in said.items()}
+    by_methods = {"workflow", "tasks", "closing", "workflows"}
+    assert WorkflowTop.model_fields.keys() - by_methods == inspect.signature(Workflow).parameters.keys() - {"name"}
+
+
+def _running(name: str, *children: Workflow, command: str = "true") -> Workflow:
+    wf = Workflow(name)
+    wf.task("own", job={"argv": [command]})
+    for n, child in enumerate(children):
+        wf.task(f"child-{n}", workflow=child)
+    return wf
+
+
+def test_two_different_workflows_of_one_name_are_refused_at_any_depth() -> None:
+    one, other = _running("i"), _running("i", command="false")
+    for children in ([one, other], [one, _running("between", other)], [_running("i", one)]):
+        with pytest.raises(InvalidWorkflow, match=r"workflows\.i: two different workflows"):
+            _running("w", *children).definition()
+    assert list(_running("w", one, one, _running("i")).parse().children) == ["i"]
+
+
+def test_a_workflow_that_runs_itself_is_refused() -> None:
+    wf = Workflow("w")
+    wf.task("again", workflow=_running("i", wf))
+    with pytest.raises(InvalidWorkflow, match="runs itself"):
+        wf.parse()
+
+
+def test_a_workflow_of_yaml_keeps_its_empty_fields_and_can_be_built_on() -> None:
+    text = "{workflow: w, groups: {}, tasks: {a: {needs: [], timeout: null, for_each: [1], job: {argv: [x]}}}}"
+    wf = Workflow.from_yaml(text)
+    assert wf.parse().digest == read_workflow(text).digest
+    wf.call("demo.b", needs=[wf.tasks["a"].done], states=wf.tasks["a"].states)
+    assert [task.needs for task in wf.parse().written] == [(), (0,)]
+
+
+def test_the_name_of_a_file_in_place_of_yaml_is_told_from_a_wrong_workflow() -> None:
+    with pytest.raises(InvalidWorkflow, match=r"give Path\('plots.yaml'\)"):
+        Workflow.from_yaml("plots.yaml")
+
+
+def test_a_workflow_and_its_tasks_are_printed_briefly() -> None:
+    wf = Workflow("plots")
+    last = wf.task("b", needs=[wf.task("a", approve=True)], approve=True)
+    assert repr([wf, last]) == "[<Workflow plots, tasks: 2>, Task(name='b', approve=True)]"

@@ -1,0 +1,89 @@
+"""The scheduling file, and the classes of tasks."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+
+import pytest
+
+from tests.support.scheduler_harness import job
+from warrener.core.errors import InvalidWorkflow
+from warrener.workflow.planning.definition import Definition
+from warrener.workflow.planning.plan import RunFacts, TaskPlan
+from warrener.workflow.scheduling_policy import classed, read_scheduling
+
+FILE = read_scheduling(
+    {
+        "classes": {
+            "urgent": {"allow": ["ops"]},
+            "default": {"max_priority": 6},
+            "io": {"limits": {"name": "disk", "weight": 2}},
+        },
+        "rules": [
+            {"when": "owner == 'bot'", "class": "urgent", "priority": 8},
+            {"when": "project like 're-*'", "class": "batch"},
+        ],
+    }
+)
+
+
+def planned(fields: dict[str, Any], owner: str = "ada", **facts: Any) -> TaskPlan:
+    plan = Definition.parse({"workflow": "w", "tasks": {"a": job(**fields)}}).plan(
+        {}, run=RunFacts("r", owner, **facts)
+    )
+    return classed(plan, FILE).tasks[0]
+
+
+def test_a_class_fills_only_the_fields_that_nobody_wrote() -> None:
+    usual, own = planned({"class": "batch"}), planned({"class": "batch", "priority": 4, "retry": 0, "grace": 5})
+    assert (usual.priority, usual.policy.retry.count, usual.policy.retry.delay) == (2, 3, timedelta(minutes=30))
+    assert (own.priority, own.policy.retry.count, own.policy.grace_s) == (4, 0, 5)
+    assert planned({"class": "io", "limits": "tape"}).lane == "disk*2,tape@job"
+
+
+def test_no_task_gets_around_the_bounds_of_classes() -> None:
+    assert planned({"class": "io", "limits": "disk"}).lane == "disk*2@job"
+    with pytest.raises(InvalidWorkflow, match="more than the class batch allows: 6"):
+        planned({"class": "batch", "priority": 9})
+    file = read_scheduling({"classes": {"urgent": {"allow": []}, **{f"c{n}": {} for n in range(12)}}})
+    tasks = {name: job(**{"class": name}) for name in file.classes}
+    with pytest.raises(InvalidWorkflow, match="may not use the class urgent"):
+        classed(Definition.parse({"workflow": "w", "tasks": tasks}).plan({}, run=RunFacts("r", "eve")), file)
+
+
+def test_the_submission_goes_before_the_workflow_and_that_before_the_first_rule() -> None:
+    assert planned({}, "bot", project="re-1").priority == 8
+    assert planned({}, project="re-1").policy.task_class == "batch"
+    assert planned({"class": "io"}, "bot").policy.task_class == "io"
+    assert planned({"class": "io"}, "ops", task_class="urgent").priority == 9
+
+
+@pytest.mark.parametrize(
+    ("fields", "says"),
+    [
+        ({"class": "urgent"}, "ada may not use"),
+        ({"class": "bach"}, "did you mean 'batch'"),
+        ({"priority": 7}, "allows: 6"),
+    ],
+)
+def test_a_class_says_who_may_use_what(fields: dict[str, Any], says: str) -> None:
+    with pytest.raises(InvalidWorkflow, match=says):
+        planned(fields)
+
+
+@pytest.mark.parametrize(
+    ("file", "says"),
+    [
+        ({"rules": [{"when": "ownr == 'a'", "priority": 1}]}, "did you mean 'owner'"),
+        ({"rules": [{"when": "owner like '*'", "priority": 1}] * 2}, r"rules\[0\].when: it matches every run"),
+        ({"rules": [{"when": "true", "class": "bach"}]}, "did you mean 'batch'"),
+        ({"classes": {"a": {"reserve": {"jobs": 1}}}}, "classes.a.reserve: 'jobs' is no lane"),
+        ({"classes": {"a": {"preemptible": True}}}, "not built yet"),
+        ({"shares": {"weights": {"ada": 0}}}, "shares.weights.ada"),
+        ({"floor": "60%"}, "from 0% to 25%"),
+    ],
+)
+def test_a_mistake_is_named_with_its_place(file: dict[str, Any], says: str) -> None:
+    with pytest.raises(InvalidWorkflow, match=says):
+        read_scheduling(file)

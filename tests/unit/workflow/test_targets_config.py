@@ -1,0 +1,131 @@
+"""The targets file: what it may say, and what is refused."""
+
+from __future__ import annotations
+
+import pytest
+
+from warrener.core.errors import InvalidWorkflow
+from warrener.workflow.targets_config import NOTHING, changes, read_described
+
+HPC = {
+    "defaults": {"memory": "2GiB", "time": "1h"},
+    "largest": {"cpus": 128, "memory": "500GiB", "time": "2d"},
+    "options": {"partition": ["batch", "gpu"], "account": ["chem1"]},
+    "init": ["source /etc/profile.d/modules.sh"],
+}
+GROMACS = {"hpc": {"modules": ["gromacs/2024"], "argv": ["gmx"]}, "here": {"argv": ["/opt/gmx"]}}
+
+
+def refusals(value):
+    with pytest.raises(InvalidWorkflow) as wrong:
+        read_described(value)
+    return wrong.value.problems
+
+
+def hpc(**fields):
+    return refusals({"targets": {"hpc": fields}})
+
+
+def test_a_file_is_read():
+    found = read_described({"targets": {"hpc": HPC}, "programs": {"gromacs": GROMACS}})
+    assert found.targets["hpc"].options["partition"] == ("batch", "gpu")
+    assert found.targets["hpc"].usual == {"cpus": 1, "memory": 2 * 1024**3}
+    assert found.programs["gromacs"]["here"].argv == ("/opt/gmx",)
+
+
+@pytest.mark.parametrize("value", [None, {}, {"targets": {}}])
+def test_an_empty_file_describes_nothing(value):
+    assert read_described(value) == NOTHING
+    assert not read_described(value)
+
+
+def test_all_problems_are_told_at_once_with_their_places():
+    wrong = {
+        "targets": {"HPC": {}, "hpc": {"defualts": {}, "options": {"partition": ["a b"]}}},
+        "programs": {"gromacs": {"hcp": {"argv": []}}},
+        "more": 1,
+    }
+    said = "\n".join(refusals(wrong))
+    for one in (
+        "targets.HPC: 'HPC' is no name of a target",
+        "targets.hpc.defualts: unknown field 'defualts'; did you mean 'defaults'?",
+        "targets.hpc.options: 'a b' is no partition",
+        "programs.gromacs.hcp: there is no target 'hcp' in targets:; did you mean 'hpc'?",
+        "programs.gromacs.hcp.argv: ",
+        "more: unknown field 'more'",
+    ):
+        assert one in said
+
+
+@pytest.mark.parametrize(
+    "value", ["--wrap=x", "a\n#SBATCH --uid=0", "a b", "a,b", "", "a\0b", "$(id)", "x" * 65, "{{ params.p }}", "gpu\n"]
+)
+@pytest.mark.parametrize("option", ["partition", "qos", "account"])
+def test_no_value_of_an_option_is_more_than_a_name(option, value):
+    assert refusals({"targets": {"hpc": {"options": {option: [value]}}}})
+
+
+def test_only_known_options_can_be_offered():
+    (says,) = hpc(options={"uid": ["0"]})
+    assert says == "targets.hpc.options: there is no option 'uid'; there are partition, qos, account, gpu"
+    assert hpc(options={"partition": []})
+
+
+@pytest.mark.parametrize("module", ["a; rm -rf ~", "-f", "a b", "a'b", "$(id)", "a\nb", "a//b", "/a", "a/", "a:b", ""])
+def test_a_module_is_a_name_and_never_a_piece_of_shell(module):
+    programs = {"p": {"here": {"argv": ["p"], "modules": [module]}}}
+    (says,) = refusals({"programs": programs})
+    assert says.startswith("programs.p.here.modules")
+
+
+@pytest.mark.parametrize("line", ["a\nb", "a\rb", "a\x1b[2Jb", "", " ", "x" * 501])
+def test_a_line_is_one_line(line):
+    assert hpc(init=[line])[0].startswith("targets.hpc.init[0]: ")
+
+
+@pytest.mark.parametrize("word", ["containers", "image", "conda"])
+def test_words_that_come_later_are_refused_by_name(word):
+    (says,) = hpc(**{word: "per owner"})
+    assert says == f"targets.hpc.{word}: '{word}' is not built yet; remove it, as this version could only ignore it"
+
+
+def test_how_a_worker_reaches_its_target_stands_elsewhere():
+    (says,) = hpc(reach={"ssh": "login.example.org"})
+    assert "WARRENER_JOBS_AT" in says
+
+
+def test_silence_has_a_bound_where_words_have_one():
+    (says,) = hpc(largest={"memory": "4GiB"})
+    assert says == ("targets.hpc: largest.memory needs a defaults.memory: a job that says nothing would have no bound")
+    assert hpc(largest={"time": "1h"}, defaults={"time": "2h"}) == (
+        "targets.hpc: defaults.time is more than largest.time",
+    )
+
+
+@pytest.mark.parametrize("value", [[], "x", 3, {"targets": []}, {"targets": {"a": []}}, {"programs": {"p": 1}}])
+def test_other_shapes_are_refused(value):
+    assert refusals(value)
+
+
+def test_a_file_is_bounded():
+    many = {f"t{n}": {"init": ["x" * 500] * 20} for n in range(30)}
+    assert refusals({"targets": many}) == ("the targets file: it has more than 256 KiB",)
+
+
+def test_changes_are_told_place_by_place():
+    before = {"targets": {"hpc": {"largest": {"cpus": 4, "gpus": 1}}, "old": {}}}
+    after = {"targets": {"hpc": {"largest": {"cpus": 8}, "init": ["a"]}}}
+    assert changes(before, after) == [
+        "~ targets.hpc.largest.cpus: 4 → 8",
+        "- targets.hpc.largest.gpus: 1",
+        "- targets.old: {}",
+        '+ targets.hpc.init: ["a"]',
+    ]
+    assert changes(None, {}) == changes(after, after) == []
+
+
+def test_a_change_at_the_end_of_a_long_value_is_seen_and_shown() -> None:
+    before, after = ({"allow": [*["somebody"] * 20, last]} for last in ("ada", "eve"))
+    (line,) = changes(before, after)
+    old, new = line.split(" → ")
+    assert (old[-6:], new[-6:]) == ('"ada"]', '"eve"]')
